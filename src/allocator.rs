@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use mimalloc::MiMalloc;
 
-/// mimalloc is faster, but it keeps freed blocks of these sizes, for each thread and size class, until a page of up to 4 MiB is
-/// empty. glibc merges them, and can release their memory.
+/// The allocation sizes that glibc serves. mimalloc is faster, but it keeps freed blocks of these sizes, for each thread and size class,
+/// until a page of up to 4 MiB is empty. glibc merges them, and can release their memory.
 const GLIBC_SIZES: RangeInclusive<usize> = (20 << 10)..=(512 << 10);
 
 #[global_allocator]
@@ -65,7 +65,8 @@ unsafe impl GlobalAlloc for BySize {
 
 const TRIM_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Both allocators release pages only while they are busy, and so would keep those of the last load.
+/// Periodically returns freed memory to the system. Both allocators release pages only while they are busy, and would otherwise keep those
+/// of the last load.
 #[expect(clippy::disallowed_methods, reason = "a timer on a thread of its own")]
 pub fn trim_periodically() {
     let thread = std::thread::Builder::new().name("memory-trim".into());
@@ -99,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_block_keeps_its_content_when_it_changes_its_allocator() {
+    fn reallocation_between_the_two_allocators_keeps_the_content() {
         let (first, last) = GLIBC_SIZES.into_inner();
         let sizes = [first - 1, first, last, last + 1];
         for from in sizes {

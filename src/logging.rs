@@ -94,7 +94,7 @@ fn with_moved_modules(filter: &str) -> String {
     added + filter
 }
 
-/// Standard error, without the Kubernetes client's debug text. The subscriber writes each line with one call.
+/// A writer to standard error that removes the Kubernetes client's debug text. The subscriber writes each line with one call.
 struct Stderr;
 
 impl Write for Stderr {

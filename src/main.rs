@@ -36,7 +36,7 @@ fn run() -> ExitCode {
     }
 }
 
-/// One line for a person: what failed, and why.
+/// Prints what failed and why as one line, and returns the exit code.
 fn fail(error: &anyhow::Error) -> ExitCode {
     if let Some(commands::ExitStatus(status)) = error.downcast_ref() {
         return ExitCode::from(*status);

@@ -13,7 +13,7 @@ use nix::unistd::Group;
 
 const IS_STATIC: bool = cfg!(target_feature = "crt-static");
 
-/// Must run before the first lookup and the first thread.
+/// Restricts glibc to its built-in NSS modules. It must run before the first lookup and before the first thread is spawned.
 pub fn init() {
     #[cfg(target_env = "gnu")]
     if IS_STATIC {
@@ -52,7 +52,8 @@ fn has_other_modules(nsswitch: &str, database: &str) -> bool {
     words.any(|word| !word.contains(['[', '=', ']']) && !["files", "dns"].contains(&word))
 }
 
-/// `getent ahosts` prints each address once for each type of socket. A link-local one keeps its `%ZONE`.
+/// Parses the distinct addresses from the output of `getent ahosts`, which prints each once per socket type. A link-local address keeps its
+/// `%ZONE`.
 fn addresses(printed: &str) -> Vec<String> {
     let is_address = |word: &&str| {
         word.split('%')
@@ -72,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_host_is_asked_only_if_it_has_other_modules() {
+    fn getent_is_used_only_if_the_host_has_other_nss_modules() {
         assert!(!has_other_modules(
             "group: sss\nhosts: files [NOTFOUND=return] dns # mdns",
             "hosts"
@@ -84,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn each_address_counts_once() {
+    fn duplicate_addresses_from_getent_are_removed() {
         let printed = "192.0.2.1  STREAM pi.local\n192.0.2.1  DGRAM\nfe80::1%2 STREAM\nerror\n";
         assert_eq!(addresses(printed), ["192.0.2.1", "fe80::1%2"]);
     }

@@ -6,12 +6,12 @@ use std::io::Write;
 use std::panic::{self, UnwindSafe};
 use std::process::ExitCode;
 
-/// Names an existing file that gets a line for each panic. `scripts/fail-on-panic.sh` sets it.
+/// The environment variable that names an existing file to which a line is appended for each panic. `scripts/fail-on-panic.sh` sets it.
 const LOG_VARIABLE: &str = "XEBEC_PANIC_LOG";
 /// The exit status that a shell shows for a process that SIGPIPE has ended.
 const CLOSED_PIPE: u8 = 141;
 
-/// Runs the whole program under the hook.
+/// Runs the whole program with the panic hook installed.
 pub fn reported(program: impl FnOnce() -> ExitCode + UnwindSafe) -> ExitCode {
     install_hook();
     panic::catch_unwind(program).unwrap_or_else(|payload| match output_error(&*payload) {
@@ -47,7 +47,8 @@ fn install_hook() {
     }));
 }
 
-/// `println!` panics if its output is closed or full, as in `xebec status | head`. That is not a bug.
+/// Returns the panic's message if it comes from a `println!` whose output is closed or full, as in `xebec status | head`. Such a panic is
+/// not a bug.
 fn output_error(payload: &(dyn Any + Send)) -> Option<&String> {
     payload
         .downcast_ref::<String>()
@@ -60,7 +61,7 @@ mod tests {
 
     use component_metrics::Component;
 
-    /// It runs itself a second time, below the script that all whole-system tests and chaos runs are below.
+    /// The test runs itself a second time under the script that wraps all whole-system tests and chaos runs.
     #[test]
     fn a_panic_that_is_caught_is_counted_and_fails_the_run() {
         const INNER: &str = "XEBEC_TEST_PANICS";

@@ -28,7 +28,7 @@ fn chain((flag, path): FlagFile<'_>, text: &str) -> Result<Vec<CertificateDer<'s
     }
 }
 
-/// The text of a file of CAs.
+/// Reads and validates a file of CA certificates, and returns its PEM text.
 pub fn authorities(file: FlagFile<'_>) -> Result<String> {
     let text = read(file)?;
     let (_, damaged) = RootCertStore::empty().add_parsable_certificates(chain(file, &text)?);
@@ -41,7 +41,7 @@ pub fn authorities(file: FlagFile<'_>) -> Result<String> {
     Ok(text)
 }
 
-/// The texts of a certificate and of its key.
+/// Reads and validates a certificate and its key, and returns their PEM texts.
 pub fn identity(certificate: FlagFile<'_>, key: FlagFile<'_>) -> Result<(String, String)> {
     let texts = (read(certificate)?, read(key)?);
     let chain = chain(certificate, &texts.0)?;

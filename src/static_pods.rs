@@ -15,9 +15,9 @@ use file_util::text_file;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
 
-/// The metadata that a manifest decides. The rest is in files that `kubectl get -o yaml` wrote.
+/// The metadata fields that are taken from a static pod's manifest. Other fields appear only in files that `kubectl get -o yaml` wrote.
 const OWN_METADATA: [&str; 4] = ["name", "namespace", "labels", "annotations"];
-/// Bytes of the hash that are a pod's uid.
+/// The number of bytes of the hash that form a static pod's uid.
 const UID_BYTES: usize = 16;
 
 #[derive(Debug, thiserror::Error)]
@@ -45,7 +45,7 @@ pub fn read(path: &Path, node_name: &str) -> Result<Pod, Box<dyn Error + Send + 
     Ok(api_machinery::decode_response(&serde_json::to_vec(&pod)?)?)
 }
 
-/// The pod, and what of the text has no effect.
+/// Parses a static pod's manifest. Returns the pod, and notes on the parts of the text that have no effect.
 fn parse(text: &str, node_name: &str) -> Result<(Value, Vec<String>), ManifestError> {
     let (mut pod, repeated) = api_server::parse_yaml(text.as_bytes())?;
     let schema = Schema::global();
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_gets_its_node_and_the_defaults() {
+    fn static_pod_gets_its_node_name_and_the_defaults() {
         let text = format!("---\n{HEAD}{SPEC}  hostNetwrk: true\n");
         let (pod, warnings) = parse(&text, "n1").expect("a pod");
         assert_eq!((pod.namespace(), pod.name()), ("default", "web-n1"));
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn only_content_and_node_decide_the_uid() {
+    fn static_pod_uid_depends_only_on_content_and_node() {
         let first = uid(&format!("{HEAD}{SPEC}"), "n1");
         let json = r#"{"spec": {"containers": [{"image": "i:1", "name": "c"}]}, "kind": "Pod", "apiVersion": "v1",
             "metadata": {"name": "web", "uid": "../x", "resourceVersion": "7"}, "status": {"phase": "Failed"}}"#;
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_what_is_wrong() {
+    fn manifest_errors_name_what_is_wrong() {
         let with = |more: &str| format!("{HEAD}{SPEC}  {more}\n");
         for (text, expected) in [
             (String::new(), ""),

@@ -368,7 +368,7 @@ pub async fn connect(url: &str) -> Result<Client> {
         .context("connecting")?
 }
 
-/// Lines of a log that a failure shows.
+/// The number of log lines that a failure shows.
 const SHOWN_LINES: usize = 20;
 
 pub fn tail(log: &Path) -> String {

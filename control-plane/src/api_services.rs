@@ -10,11 +10,11 @@ use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::{
     APIService, APIServiceCondition, APIServiceSpec, APIServiceStatus,
 };
 
-/// Says that the object is ours: made at a start, not to be synchronized with anything.
+/// The label that marks an APIService as managed by the API server. It is created at startup and not synchronized afterwards.
 const AUTOMANAGED: (&str, &str) = ("kube-aggregator.kubernetes.io/automanaged", "onstart");
 
-/// Group, version, and upstream's priorities: of the group among groups, of the version in its group. The group of
-/// APIServices itself is not among them, as upstream.
+/// The local APIServices: group, version, and upstream's group priority and version priority. As upstream, the group of APIServices itself
+/// is not included.
 #[rustfmt::skip]
 const LOCAL: [(&str, &str, i32, i32); 21] = [
     ("", "v1", 18_000, 1),
@@ -40,7 +40,7 @@ const LOCAL: [(&str, &str, i32, i32); 21] = [
     ("flowcontrol.apiserver.k8s.io", "v1", 16_100, 21),
 ];
 
-/// Makes the objects that are missing. What cannot be written is logged: only tools that look miss it.
+/// Creates the missing APIServices. A failed write is only logged, because only tools that list APIServices would notice.
 pub async fn ensure(client: Client) {
     let ensured = LOCAL.map(|row| ensure_one(&client, row));
     for response in futures::future::join_all(ensured).await {

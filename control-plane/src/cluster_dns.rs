@@ -19,7 +19,7 @@ use crate::config::ControlPlaneConfig;
 const RETRY: Duration = Duration::from_secs(5);
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "kube-dns";
-/// Keeps other service proxies from rejecting the address, which has no endpoints.
+/// The label that keeps other service proxies from rejecting traffic to the DNS address, which has no endpoints.
 const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
 const OWN_PROXY: &str = "xebec-dns";
 const DUAL_STACK: &str = "RequireDualStack";
@@ -46,11 +46,12 @@ pub async fn follow(client: &Client, config: &ControlPlaneConfig) {
     }
 }
 
-/// Makes the Service, gives it the second family, or removes it with `--disable coredns`. It has no selector: no pod is behind it.
-/// One with a selector, or with other labels or ports, is the user's, and is left alone.
+/// Creates the DNS Service, adds its second IP family, or removes it with `--disable coredns`. It has no selector, because no pod backs it.
+/// A Service with a selector, or with other labels or ports, is the user's and is left alone.
 ///
 /// # Errors
-/// What the refused write says.
+///
+/// Returns the error of a rejected write.
 pub async fn ensure(client: &Client, settings: &ClusterSettings) -> Result<(), Status> {
     let addresses: Vec<String> = settings.cluster_dns.iter().map(|a| a.to_string()).collect();
     let mut held = match client.get::<Service>(Some(NAMESPACE), NAME).await {

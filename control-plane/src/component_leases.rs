@@ -1,6 +1,6 @@
-//! The Lease objects by which tools see who schedules and who controls, as upstream's components write them.
+//! The Lease objects that show tools which master runs the scheduler and the controllers, as upstream's components write them.
 //!
-//! They mirror leadership and never decide it: the store does. It must not know how leadership is won.
+//! They only mirror leadership, which the store decides. This module must not know how leadership is won.
 //!
 //! Upstream: `staging/src/k8s.io/client-go/tools/leaderelection`.
 
@@ -16,12 +16,12 @@ use k8s_openapi::jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
 
 const NAMESPACE: &str = "kube-system";
-/// How long a renewal holds, in seconds. Upstream's holds for 15, but there a successor waits for it to expire. Here each
-/// renewal only wears the disk.
+/// The duration of a Lease, in seconds. Upstream uses 15, because there a successor waits for it to expire. Here frequent renewals would
+/// only wear the disk.
 const DURATION_SECONDS: i32 = 600;
-/// A Lease that someone has changed or deleted is written again within this time.
+/// The interval at which the Leases are checked, and rewritten if someone has changed or deleted them.
 const CHECK_PERIOD: Duration = Duration::from_secs(10);
-/// Each component: the Lease's name, and with `system:` before it the user who writes it.
+/// The names of the components' Leases. With the prefix `system:`, each is also the user that writes the Lease.
 const COMPONENTS: [&str; 2] = ["kube-scheduler", "kube-controller-manager"];
 
 /// Holds both Leases as `identity` until `term` ends.
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_is_written_by_a_new_holder_at_half_time_or_after_a_clock_step() {
+    fn lease_is_rewritten_for_a_new_holder_at_half_its_duration_or_after_a_clock_jump() {
         let at = |second| Timestamp::from_second(second).expect("in range");
         let spec = renewed(LeaseSpec::default(), "a", at(1000));
         assert!(is_current(&spec, "a", at(1299)));
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_holder_is_a_transition() {
+    fn new_holder_counts_as_a_lease_transition() {
         let at = |second| Timestamp::from_second(second).expect("in range");
         let check = |before: LeaseSpec, identity, second, acquired, transitions| {
             let spec = renewed(before, identity, at(second));

@@ -1,4 +1,4 @@
-//! What a control plane is started with. Filled by the binary from flags; nothing here reads flags or the environment.
+//! The configuration of a control plane. The binary fills it from flags; nothing here reads flags or the environment.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ pub struct ControlPlaneConfig {
     pub directory: PathBuf,
     /// Where the API listens; port 0 takes a free one.
     pub listen: SocketAddr,
-    /// Set in a cluster that exists for one test.
+    /// The settings of a test cluster. Set only in a cluster that exists for one test.
     pub test: Option<TestConfig>,
     /// Further ports at the same address, for metrics.
     pub component_ports: Vec<(api_server::ComponentPort, u16)>,
@@ -31,29 +31,29 @@ pub struct ControlPlaneConfig {
     pub node_name: String,
     /// The cluster's address ranges and network, as they change.
     pub settings: watch::Receiver<ClusterSettings>,
-    /// The seats of the API server.
+    /// The API server's limits on concurrent requests.
     pub inflight: api_server::InflightLimits,
     /// Further names and addresses in the API's certificate.
     pub tls_sans: Vec<String>,
-    /// The audit log; none without it.
+    /// The audit log's configuration, or `None` to disable auditing.
     pub audit: Option<AuditConfig>,
     /// Authentication, authorization and admission.
     pub security: SecurityOptions,
-    /// A copy of the admin kubeconfig.
+    /// Where to write a copy of the admin kubeconfig, if anywhere.
     pub write_kubeconfig: Option<pki::KubeconfigFile>,
-    /// Terminated pods that are kept; 0 for all.
+    /// The number of terminated pods to keep. 0 keeps all.
     pub terminated_pod_gc_threshold: usize,
-    /// Which controllers run where this master leads.
+    /// The controllers that run while this master leads.
     pub controllers: ControllerList,
-    /// How the scheduler works.
+    /// The scheduler's configuration.
     pub scheduler: scheduler::Configuration,
-    /// Whether claims get disks of the nodes without anything being installed.
+    /// Whether the built-in local storage is enabled, which gives claims disks on the nodes without anything being installed.
     pub local_storage: bool,
     /// Settings of the HorizontalPodAutoscaler controller.
     pub autoscaling: AutoscalingOptions,
     /// When nodes count as lost, and how fast their pods are evicted.
     pub node_lifecycle: NodeLifecycleOptions,
-    /// How long pods stay on a node that is lost.
+    /// The default tolerations, which say how long pods stay on a node that is lost.
     pub default_tolerations: DefaultTolerations,
     /// `gitVersion` of `/version`.
     pub version: String,
@@ -61,16 +61,17 @@ pub struct ControlPlaneConfig {
     pub store_cluster_id: u64,
     /// Keeps a restored copy from calling the original's webhooks and pods.
     pub isolation: dialer::Isolation,
-    /// The checks of this master; its node has its own.
+    /// The health checks of this master. Its node has separate ones.
     pub health: Health,
 }
 
 /// How a test cluster differs from a master. It also does not encrypt Secrets, since its store is in memory.
 #[derive(Clone, Debug)]
 pub struct TestConfig {
-    /// The API's sockets, in place of `listen`. They are served once the first objects exist, so any response means "ready".
+    /// The API's sockets, used instead of `listen`. They are served only once the bootstrap objects exist, so any response means that the
+    /// server is ready.
     pub listeners: Vec<Arc<TcpListener>>,
-    /// As kube-apiserver alone: there is no scheduler, and none of the objects that an installer would make.
+    /// Whether to run like a standalone kube-apiserver: without a scheduler, and without the objects that an installer would create.
     pub is_api_only: bool,
 }
 

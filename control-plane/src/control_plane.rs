@@ -32,7 +32,7 @@ use crate::rotation::{self, Rotation};
 use crate::scrape_targets::ScrapeTargets;
 use crate::{api_services, cluster_dns, kubeadm, local_storage, own_node, published_settings};
 
-/// The wait before the first objects are tried again.
+/// The delay before creating the bootstrap objects is retried.
 const FIRST_OBJECTS_RETRY: Duration = Duration::from_secs(1);
 
 /// Why a control plane did not start.
@@ -64,16 +64,17 @@ pub struct ControlPlane {
     _threads: LeaderThreads,
 }
 
-/// The cluster's certificates as `config` needs them: those that are there, new ones where they are missing.
+/// Loads the cluster's certificates for `config`, and creates those that are missing.
 ///
 /// # Errors
-/// A setting that cannot be, certificates that cannot be used.
+///
+/// Fails if a setting is invalid or the certificates cannot be used.
 pub fn certificates(config: &ControlPlaneConfig) -> Result<Pki, ControlPlaneError> {
     let tls = config.directory.join("tls");
     Ok(Pki::load_or_create(&tls, &pki_config(config))?)
 }
 
-/// Keeps the objects that every cluster has; ends only if nodes cannot be watched.
+/// Maintains the objects that every cluster has. Returns only if nodes cannot be watched.
 async fn keep_objects(
     admin: Client,
     backend: Arc<dyn Backend>,
@@ -87,7 +88,7 @@ async fn keep_objects(
     tokio::join!(local_storage::keep(&admin, has_local_storage), others);
 }
 
-/// What every master does until `stop`, whether it leads or not.
+/// Runs the background tasks of every master, whether it leads or not, until `stop` is cancelled.
 async fn maintain(
     rotation: Rotation,
     reloads: watch::Receiver<u64>,
@@ -130,10 +131,12 @@ async fn maintain(
 }
 
 impl ControlPlane {
-    /// Returns once the API is serving. Scheduler and controllers start when this process becomes the leader.
+    /// Starts the control plane and returns once the API is serving. The scheduler and controllers start when this process becomes the
+    /// leader.
     ///
     /// # Errors
-    /// A setting that cannot be, an address that is taken, certificates that cannot be used.
+    ///
+    /// Fails if a setting is invalid, the address is in use, or the certificates cannot be used.
     #[inline(never)] // Boxed, so that this crate compiles it (docs/adr/0002).
     pub fn start(
         config: ControlPlaneConfig,
@@ -237,7 +240,7 @@ impl ControlPlane {
         Client::new(self.api.backend(), User::api_server())
     }
 
-    /// What keeps the addresses at which Prometheus finds the masters.
+    /// Returns the object that maintains the Endpoints through which Prometheus finds the masters.
     pub fn scrape_targets(&self) -> ScrapeTargets {
         ScrapeTargets {
             client: self.admin(),
@@ -245,7 +248,7 @@ impl ControlPlane {
         }
     }
 
-    /// To be called when a node runs on this machine: the API then reaches pods over the machine's own network.
+    /// Makes the API server reach pods over this machine's own network. Call it when a node runs on this machine.
     pub fn join_pod_network(&self) {
         self.api.join_pod_network();
     }
@@ -272,7 +275,7 @@ pub fn local_address(mut address: SocketAddr) -> SocketAddr {
     address
 }
 
-/// The administrator's, and a copy where one is asked for; returns where the first is stored.
+/// Writes the administrator's kubeconfig, and a copy if one is configured. Returns the path of the original.
 fn write_kubeconfigs(
     config: &ControlPlaneConfig,
     pki: &Pki,
@@ -288,7 +291,7 @@ fn write_kubeconfigs(
     Ok(kubeconfig)
 }
 
-/// What must be there before the first client comes.
+/// Creates the bootstrap objects, which must exist before the first client connects.
 async fn first_objects(
     admin: &Client,
     api: &ApiServer,
@@ -405,7 +408,7 @@ pub(crate) fn pki_config(config: &ControlPlaneConfig) -> PkiConfig {
     }
 }
 
-/// What the API gives to Services, by the settings as they are now.
+/// Returns the ranges from which the API server allocates to Services, according to the current settings.
 pub(crate) fn service_ranges(config: &ControlPlaneConfig) -> ServiceRanges {
     let settings = config.settings();
     let secondary = settings.service_cidrs.get(1);
@@ -415,7 +418,7 @@ pub(crate) fn service_ranges(config: &ControlPlaneConfig) -> ServiceRanges {
     }
 }
 
-/// What the controllers are notified; with the CA as it is now.
+/// Builds the controllers' options from the configuration and the current CA.
 pub(crate) fn options(
     config: &ControlPlaneConfig,
     pki: &Pki,

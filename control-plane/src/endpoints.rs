@@ -30,7 +30,7 @@ const RETRY: Duration = Duration::from_millis(300);
 /// The API addresses of the live masters, by name.
 pub type LivingMasters = watch::Receiver<BTreeMap<String, SocketAddr>>;
 
-/// Keeps both kinds of endpoints until `term` ends.
+/// Reconciles the Endpoints and EndpointSlices of `default/kubernetes` until `term` ends.
 pub async fn keep(client: Client, mut living: LivingMasters, term: CancellationToken) {
     let work = async {
         loop {
@@ -53,7 +53,7 @@ pub async fn keep(client: Client, mut living: LivingMasters, term: CancellationT
     }
 }
 
-/// Endpoints may not be addresses that only one machine can use.
+/// Returns the masters' addresses that may be published as endpoints, leaving out those that only one machine can use.
 fn advertised<'a>(masters: impl Iterator<Item = &'a SocketAddr>) -> Vec<SocketAddr> {
     let mut masters: Vec<SocketAddr> = masters.copied().collect();
     masters.retain(|master| !master.ip().is_loopback() && !master.ip().is_unspecified());

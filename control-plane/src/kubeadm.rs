@@ -1,5 +1,5 @@
-//! What `kubeadm join` reads once it trusts the cluster: the ConfigMaps `kubeadm-config` and `kubelet-config` of
-//! `kube-system`, in the form that `kubeadm init` gives them. Who may read them is in the bootstrap policy.
+//! The ConfigMaps `kubeadm-config` and `kubelet-config` of `kube-system`, which `kubeadm join` reads once it trusts the cluster, in the
+//! form that `kubeadm init` gives them. The bootstrap policy says who may read them.
 //!
 //! Upstream: `cmd/kubeadm/app/phases/uploadconfig`.
 
@@ -13,10 +13,11 @@ use crate::config::ControlPlaneConfig;
 
 const NAMESPACE: &str = "kube-system";
 
-/// Makes what is missing. What is there stays as it is: people change the settings of their kubelets there.
+/// Creates kubeadm's ConfigMaps if they are missing. Existing ones are left unchanged, because users edit their kubelets' settings there.
 ///
 /// # Errors
-/// What the refused write says.
+///
+/// Returns the error of a rejected write.
 pub async fn ensure(
     client: &Client,
     config: &ControlPlaneConfig,
@@ -39,7 +40,7 @@ pub async fn ensure(
     Ok(())
 }
 
-/// Name, key and content of each.
+/// Returns the name, data key and content of each of kubeadm's two ConfigMaps.
 fn config_maps(
     config: &ControlPlaneConfig,
     server_url: &str,
@@ -85,8 +86,8 @@ proxy:
     )
 }
 
-/// What kubelets must have in common; kubeadm adds its defaults for the rest. They ask for serving certificates of the
-/// cluster's CA, as the API server believes no others.
+/// Returns the kubelet settings that all kubelets must share; kubeadm adds its defaults for the rest. Kubelets request serving certificates
+/// from the cluster's CA, because the API server trusts no others.
 fn kubelet_configuration(settings: &ClusterSettings) -> String {
     let servers = settings.cluster_dns.iter().map(|a| format!("- {a}\n"));
     let (cluster_dns, cluster_domain) = (servers.collect::<String>(), &settings.cluster_domain);

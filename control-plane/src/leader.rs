@@ -1,7 +1,7 @@
-//! Scheduler and controllers run where leadership is, and only as long as it lasts.
+//! Runs the scheduler and the controllers on the leading master, for as long as it leads.
 //!
-//! Leadership comes and goes inside the process; losing it never ends the process. Each term starts with informers of
-//! its own and gives its fence to every write, so that what a deposed leader still has in progress is refused by the store.
+//! Leadership is gained and lost inside the process, and losing it never ends the process. Each term starts with its own informers and
+//! attaches its fence to every write, so that the store rejects the writes that a deposed leader still has in progress.
 //!
 //! Upstream: `cmd/kube-controller-manager/app`.
 
@@ -31,13 +31,13 @@ const CATCH_UP_RETRY: Duration = Duration::from_millis(100);
 /// The fence of the term that this process leads in; none while it does not lead.
 pub type Leadership = watch::Receiver<Option<Bytes>>;
 
-/// What the tasks of a leader need.
+/// The dependencies of the scheduler and controllers that run on the leader.
 pub struct Leader {
     pub backend: Arc<dyn Backend>,
     pub reader: Arc<dyn ObjectReader>,
     pub availability: Availability,
     pub options: watch::Receiver<Options>,
-    /// None in an API server that a test runs alone. It then writes no Leases of components either.
+    /// The scheduler's configuration, or `None` for an API server that a test runs alone. It then writes no component Leases either.
     pub scheduler: Option<scheduler::Configuration>,
     /// The holder's name in the components' Leases.
     pub identity: String,
@@ -153,8 +153,8 @@ impl Leader {
         tracing::info!("no longer leading: scheduler and controllers have stopped");
     }
 
-    /// Waits until the watch caches, from which informers start, hold all that earlier leaders wrote. The scheduler would
-    /// otherwise give away again the devices and the room on nodes that its predecessor has just given away.
+    /// Waits until the watch caches, from which informers start, hold everything that earlier leaders wrote. The scheduler would otherwise
+    /// allocate again the devices and node resources that its predecessor has just allocated.
     async fn catch_up(&self) {
         while let Err(status) = self.reader.get_latest("", "namespaces", "", "").await {
             tracing::debug!(%status, "waiting for the watch caches before leading");
@@ -176,8 +176,8 @@ impl Leader {
         check.pass();
     }
 
-    /// Supervises a component that ends in order when its token is cancelled. A restart gets informers of its own: a
-    /// handler cannot be removed from an informer, and the other component goes on with the shared ones.
+    /// Supervises a component that shuts down gracefully when its token is cancelled. After a restart it gets its own informers, because a
+    /// handler cannot be removed from an informer and the other component still uses the shared ones.
     async fn with_informers(
         &self,
         name: &'static str,

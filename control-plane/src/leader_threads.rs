@@ -1,5 +1,5 @@
-//! The threads on which scheduler and controllers run, with their calls to the API. Their hundreds of tasks would otherwise
-//! stand before every request from the network.
+//! The threads on which the scheduler and controllers run, including their calls to the API. Their hundreds of tasks would otherwise delay
+//! every request from the network.
 
 use std::thread::available_parallelism;
 use std::time::Duration;
@@ -8,20 +8,22 @@ use health::Health;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::CancellationToken;
 
-/// They get half of the processors, up to so many.
+/// The maximum number of threads for the scheduler and controllers. Below it, they get half of the processors.
 const THREADS_LIMIT: usize = 8;
-/// Half the weight of other threads (`nice`). More would starve them on a busy machine, while they hold the API server's locks.
+/// The `nice` value of the leader's threads, which gives them half the weight of other threads. A higher value would starve them on a busy
+/// machine while they hold the API server's locks.
 const NICENESS: i32 = 3;
 const PROBE_PERIOD: Duration = Duration::from_secs(5);
-/// The threads count as standing still if a new task has not run within this time.
+/// The time after which the leader's threads count as stalled if a new task has not run.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) const STALL_FIX: &str = "check this machine's CPU and memory; if they suffice, restart this master and report the bug with the log";
 
-/// Must outlive the API server: a call from here may open a connection to a webhook that others then share.
+/// The thread pool of the scheduler and controllers. It must outlive the API server, because a call from it may open a webhook connection
+/// that other requests then share.
 pub(crate) struct LeaderThreads {
     pub handle: Handle,
-    /// There until it is dropped.
+    /// The pool's runtime. It is `None` only while the pool is being dropped.
     runtime: Option<Runtime>,
 }
 
@@ -43,7 +45,7 @@ impl LeaderThreads {
         })
     }
 
-    /// Fails a check while the threads run no new task. The result must run on other threads.
+    /// Returns a future that fails a health check while the threads run no new task. It must be run on other threads.
     pub fn watch(
         &self,
         health: &Health,
@@ -73,7 +75,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn threads_that_run_no_task_fail_the_check() {
+    async fn stalled_leader_threads_fail_the_health_check() {
         let idle = Builder::new_current_thread().build().expect("a runtime");
         let threads = LeaderThreads {
             handle: idle.handle().clone(),

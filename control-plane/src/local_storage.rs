@@ -1,7 +1,7 @@
-//! The StorageClass `local` and its CSIDriver: with them a claim gets a disk on a new cluster without anything being installed.
+//! The StorageClass `local` and its CSIDriver, with which a claim gets a disk on a new cluster without anything being installed.
 //!
-//! Both are made together once. From then on they are the administrator's: what was changed stays so, and a class that was deleted does
-//! not come back while the driver is there. The class `local-path` is a copy of `local` for manifests that were written for k3s.
+//! Both are created together, once. After that they belong to the administrator: changes are kept, and a deleted class is not recreated
+//! while the driver exists. The class `local-path` is a copy of `local` for manifests that were written for k3s.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ const CLASS: &str = "local";
 const K3S_CLASS: &str = "local-path";
 const RETRY: Duration = Duration::from_secs(10);
 
-/// Does it, and tries again until it is done: a webhook that asks for all objects may have to start first.
+/// Creates or removes the local StorageClass and its CSIDriver, retrying until that succeeds. A webhook that intercepts all objects may
+/// have to start first.
 pub async fn keep(client: &Client, is_wanted: bool) {
     while let Err(status) = ensure(client, is_wanted).await {
         tracing::warn!(%status, "failed to reconcile the StorageClass {CLASS}; retrying");
@@ -26,8 +27,8 @@ pub async fn keep(client: &Client, is_wanted: bool) {
     }
 }
 
-/// Creates the class `local-path` when a claim waits for it. If it always existed, its provisioner, which cannot be changed, would
-/// keep people from installing Rancher's. Ends only if claims cannot be watched.
+/// Creates the class `local-path` when a claim waits for it. If it always existed, its immutable provisioner would keep users from
+/// installing Rancher's. Returns only if claims cannot be watched.
 pub async fn serve_local_path(client: &Client) {
     let watch = |group, plural| client.backend().watch(group, plural);
     let Ok(mut drivers) = watch("storage.k8s.io", "csidrivers") else {
@@ -55,7 +56,7 @@ pub async fn serve_local_path(client: &Client) {
     }
 }
 
-/// Null unless an object was created or changed.
+/// Returns the object of a watch event that added or modified it, and null for any other event.
 fn applied(event: RawEvent) -> serde_json::Value {
     match event {
         RawEvent::Applied { json } => parse_stored(&json).unwrap_or_default(),
@@ -97,7 +98,8 @@ async fn copy_class(client: &Client) -> Result<(), Status> {
     .await
 }
 
-/// Makes both where the driver is missing, or removes both if they are not wanted. Volumes that are there go on either way.
+/// Creates the StorageClass and the CSIDriver if the driver is missing, or removes both if they are not wanted. Existing volumes keep
+/// working either way.
 async fn ensure(client: &Client, is_wanted: bool) -> Result<(), Status> {
     let driver = client.get::<CSIDriver>(None, DRIVER).await;
     let is_there = match driver {

@@ -15,7 +15,7 @@ use crate::config::ControlPlaneConfig;
 use crate::control_plane::pki_config;
 
 const NAMESPACE: &str = "kube-system";
-/// How often a master compares its entry with its settings. That reads only the cache.
+/// How often a master compares its entry with its settings. The comparison reads only the cache.
 const PERIOD: Duration = Duration::from_secs(3);
 
 /// Keeps this master's entry current until it is dropped, or until a write is rejected. The start of a master does not wait for
@@ -59,7 +59,7 @@ async fn publish(
     }
 }
 
-/// Drops the entries of machines that are no masters any more, so that they can return as nodes.
+/// Removes the entries of machines that are no longer masters, so that they can rejoin as nodes.
 pub(crate) async fn forget_removed(
     client: &Client,
     reader: &dyn ObjectReader,
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_entries_of_removed_masters_go() {
+    fn only_the_entries_of_removed_masters_are_deleted() {
         let held = json!({"metadata": {"resourceVersion": "7"},
             "data": {"m1": "192.0.2.1 m1", "m2": "192.0.2.2 m2 192.0.2.1", "proxy": "proxy.example.org"}});
         let [first, second] = [1, 2].map(|host| IpAddr::from([192, 0, 2, host]));

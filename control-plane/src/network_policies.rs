@@ -22,15 +22,15 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use source::{Change, POLICIES, Source};
 
-/// A node that is so many batches behind is cut off, and gets a snapshot when it reconnects.
+/// The number of batches that a node may fall behind before it is disconnected. It gets a snapshot when it reconnects.
 const BACKLOG: usize = 4096;
-/// The same in bytes, since one batch can have megabytes.
+/// The number of bytes that a node may fall behind before it is disconnected, since one batch can have megabytes.
 const BACKLOG_BYTES: usize = 64 << 20;
 
 /// A node's request for the stream.
 type Subscriber = oneshot::Sender<Result<BoxStream<'static, Bytes>, Status>>;
 
-/// The handler of the route. It serves nothing unless [`Self::run`] runs.
+/// The handler of the route that streams NetworkPolicies to nodes. It serves nothing unless [`Self::run`] is running.
 pub(crate) struct NetworkPolicies {
     subscribe: mpsc::Sender<Subscriber>,
     subscribers: Mutex<mpsc::Receiver<Subscriber>>,
@@ -75,7 +75,8 @@ impl NetworkPolicies {
     }
 }
 
-/// Until no node listens, or this master cannot tell that it is current: then its nodes must ask another.
+/// Streams updates to the subscribed nodes until none is left, or until this master cannot confirm that it is up to date. Its nodes must
+/// then ask another master.
 async fn serve(
     first: Subscriber,
     subscribers: &mut mpsc::Receiver<Subscriber>,
@@ -108,14 +109,14 @@ async fn serve(
 struct Feed {
     source: Source,
     lines: broadcast::Sender<Bytes>,
-    /// Of the batches that some node has not read yet, the newest first.
+    /// The sizes of the batches that some node has not read yet, the newest first.
     sizes: VecDeque<usize>,
-    /// The encoded state, until it changes.
+    /// The cached encoding of the whole state. It is cleared when the state changes.
     snapshot: Option<Bytes>,
 }
 
 impl Feed {
-    /// Gives `first` and all who wait behind it a snapshot with every write that was acknowledged before they asked.
+    /// Sends `first` and all other waiting subscribers a snapshot that includes every write acknowledged before they subscribed.
     async fn admit(
         &mut self,
         first: Subscriber,
@@ -138,7 +139,7 @@ impl Feed {
         snapshot.map(drop)
     }
 
-    /// Sends what the caches have reported by now.
+    /// Sends the nodes the changes that the caches have reported so far.
     async fn publish(&mut self) -> Result<(), Status> {
         let lines = match self.source.drain().await? {
             Change::Updates(updates) if updates.is_empty() => return Ok(()),
@@ -156,7 +157,7 @@ impl Feed {
         Ok(())
     }
 
-    /// Says whether any node listens.
+    /// Broadcasts a batch to the subscribed nodes, and returns whether there are any.
     fn send(&mut self, lines: Bytes) -> bool {
         self.sizes.truncate(self.lines.len());
         if self.sizes.iter().sum::<usize>() > BACKLOG_BYTES {
@@ -208,7 +209,8 @@ async fn catch_up(reader: &dyn ObjectReader) -> Result<(), Status> {
     read.map(drop)
 }
 
-/// Versions up to 0.2 only stored policies: whoever upgrades must be able to find out why traffic has stopped.
+/// Logs whether the stored NetworkPolicies are enforced. Versions up to 0.2 only stored them, so a user who upgrades must be able to find
+/// out why traffic has stopped.
 pub(crate) fn log_stored(reader: &dyn ObjectReader, are_enforced: bool) {
     let count = reader.list(POLICIES.0, POLICIES.1, None).len();
     match (count, are_enforced) {

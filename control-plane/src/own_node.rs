@@ -1,4 +1,4 @@
-//! The node on a master's machine gets its role, as kubeadm and k3s give it; a node may not give itself one.
+//! Labels the node on a master's machine with the control-plane role, as kubeadm and k3s do. A node may not give itself a role.
 //!
 //! Upstream: `cmd/kubeadm/app/phases/markcontrolplane`.
 
@@ -10,7 +10,7 @@ use futures::StreamExt;
 use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
 
-/// The label behind the column ROLES.
+/// The label that `kubectl get nodes` shows in the column ROLES.
 const ROLE: &str = "node-role.kubernetes.io/control-plane";
 
 /// Labels the node `name` whenever it appears without its role. Goes on until it is dropped.

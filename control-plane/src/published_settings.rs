@@ -15,10 +15,11 @@ use crate::config::ControlPlaneConfig;
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "xebec-config";
 
-/// Makes the objects, or brings them up to date. Every master has the same settings, so they agree.
+/// Creates or updates the objects that publish the cluster's settings. Every master has the same settings, so their writes agree.
 ///
 /// # Errors
-/// What the refused write says.
+///
+/// Returns the error of a rejected write.
 pub async fn ensure(
     client: &Client,
     config: &ControlPlaneConfig,

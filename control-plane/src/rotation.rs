@@ -1,5 +1,5 @@
-//! Reacts to a rotation of the cluster's CA or service-account key, and to other settings: updates the objects that publish it, and the
-//! controllers, which sign with it. Scheduler and controllers begin again on it, as with a new term.
+//! Reacts to a rotation of the cluster's CA or service-account key, and to changes of other settings. It updates the objects that publish
+//! them, and the controllers, which sign with the CA and key. The scheduler and controllers restart, as in a new term.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,15 +14,15 @@ use tokio::sync::watch;
 use crate::config::ControlPlaneConfig;
 use crate::{control_plane, published_settings};
 
-/// The wait before objects are written again that could not be.
+/// The delay before a failed write of the published objects is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// All that must hear of a change.
+/// The components that must be updated when the CA, the service-account key or a setting changes.
 pub(crate) struct Rotation {
     pub pki: Pki,
-    /// Where the CA's key is stored.
+    /// The directory in which the CA's key is stored.
     pub tls: PathBuf,
-    /// Where other machines reach the API.
+    /// The URL at which other machines reach the API.
     pub url: String,
     pub admin: Client,
     pub reader: Arc<dyn ObjectReader>,
@@ -31,7 +31,7 @@ pub(crate) struct Rotation {
     pub config: ControlPlaneConfig,
 }
 
-/// Takes every change over, until it is dropped.
+/// Applies every reload of the certificates and every change of the settings, until the future is dropped.
 pub(crate) async fn run(rotation: &Rotation, mut reloads: watch::Receiver<u64>) {
     // What changed since the start read it is taken over, too.
     let (mut told, mut settings) = (true, rotation.config.settings.clone());

@@ -1,6 +1,7 @@
-//! The Endpoints of the Service `kube-system/xebec-masters`, where a user has created it: all masters, also those that are down.
+//! The Endpoints of the Service `kube-system/xebec-masters`, if a user has created it. They list all masters, including those that are
+//! down.
 //!
-//! No pod stands for a master, and `default/kubernetes` drops one that dies, so that Prometheus would not miss it.
+//! A master has no pod, and `default/kubernetes` drops a master that dies, so Prometheus would not notice that it is down.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use serde_json::{Value, json};
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "xebec-masters";
 
-/// See the module.
+/// Maintains the Endpoints of the Service `kube-system/xebec-masters`, through which Prometheus finds all masters.
 #[derive(Clone)]
 pub struct ScrapeTargets {
     pub(crate) client: Client,
@@ -21,11 +22,12 @@ pub struct ScrapeTargets {
 }
 
 impl ScrapeTargets {
-    /// Takes the addresses of all masters. Also forgets the certificate names of other machines, for which this is the only
-    /// complete list. Makes no request unless something differs.
+    /// Updates the Endpoints to the addresses of all masters. It also removes the published certificate names of other machines, because
+    /// this is the only complete list of masters. It makes no request unless something differs.
     ///
     /// # Errors
-    /// What the rejected write says.
+    ///
+    /// Returns the error of a rejected write.
     pub async fn sync(&self, masters: impl FnOnce() -> Vec<IpAddr>) -> Result<(), Status> {
         let masters = masters();
         if let Err(status) =

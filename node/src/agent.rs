@@ -39,10 +39,10 @@ use crate::node::{Heartbeat, LeaseHolder, Registrar, kernel_settings, probe_disk
 /// How long the agent's tasks may take to end.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs the node agent until `shutdown`. Containers keep running when it ends: the next start takes them over.
+/// Runs the node agent until `shutdown`. Containers keep running when it ends, and the next start takes them over.
 ///
-/// A node that is `enrolled` gets its settings from the cluster and renews its certificates, and its caller serves `/healthz`
-/// ([`serve_healthz`]), having had more to wait for. Any other is a master's own, which does these things for it.
+/// A node that is `enrolled` gets its settings from the cluster and renews its certificates. Its caller serves `/healthz`
+/// ([`serve_healthz`]), since the caller had more to wait for. Any other node belongs to a master, which does these things for it.
 #[inline(never)] // Boxed, so that this crate compiles it (docs/adr/0002).
 pub fn run(
     config: AgentConfig,
@@ -65,7 +65,7 @@ pub fn run(
     })
 }
 
-/// Returns at `stop`, with an error, or because the agent must start again: its settings or its Node are others.
+/// Runs the agent once. Returns at `stop`, on an error, or when the agent must restart because its settings or its Node have changed.
 async fn run_once(
     mut config: AgentConfig,
     enrolled: Option<&Enrolled>,
@@ -105,7 +105,7 @@ async fn run_once(
     outcome
 }
 
-/// The parts that run from the first moment on.
+/// The parts of the agent that run from its very start.
 struct Agent {
     config: Arc<AgentConfig>,
     tasks: Tasks,
@@ -125,7 +125,7 @@ struct Agent {
     host_ports: Arc<HostPorts>,
     policy_gate: Arc<PolicyGate>,
     conditions: node_resources::eviction::Conditions,
-    /// What local volumes have reserved of the disk that holds pods' ephemeral storage.
+    /// The bytes that local volumes have reserved on the disk that holds pods' ephemeral storage.
     volume_bytes: tokio::sync::watch::Sender<u64>,
     contact: Option<Contact>,
 }
@@ -205,7 +205,7 @@ impl Agent {
         Ok(agent)
     }
 
-    /// Starts what keeps the Node, its status and its Lease true.
+    /// Starts the tasks that keep the Node, its status and its Lease up to date.
     fn start_node(&self) {
         let (config, tasks) = (&self.config, &self.tasks);
         tasks.keep_running("disk-task", config.clone(), probe_disk);
@@ -245,7 +245,7 @@ impl Agent {
         tasks.keep_running("node-status", heartbeat, Heartbeat::run);
     }
 
-    /// Starts what keeps the certificates and settings of a node that joined by a token.
+    /// Starts the tasks that keep the certificates and settings of a node that joined with a token up to date.
     fn start_enrolled(&self, enrolled: &Enrolled, settings: ClusterSettings) {
         let tasks = &self.tasks;
         let state = (enrolled.clone(), self.client.clone(), tasks.clone());

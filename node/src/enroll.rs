@@ -33,32 +33,32 @@ pub use settings::saved_settings;
 pub use token_client::TokenClient;
 pub use trust::{CertificateError, cluster_ca, key_hash, pem_der, pem_key_hash};
 
-/// Where the cluster says how its agents are to be set up.
+/// The namespace and name of the ConfigMap with the cluster's settings for its agents.
 const SETTINGS: (&str, &str) = ("kube-system", "xebec-config");
 /// The folder of certificates in the agent's directory.
 const PKI: &str = "pki";
 
-/// Who wants to join what.
+/// The settings with which a node joins a cluster.
 #[derive(Debug, Clone)]
 pub struct EnrollConfig {
     /// `https://HOST:PORT` of any master.
     pub server: String,
-    /// Needed only as long as there are no certificates.
+    /// The source of the join token, which is needed only while the node has no certificates.
     pub token: Option<TokenSource>,
     /// The Node object's name.
     pub node_name: String,
     /// The node's InternalIP, which goes into its serving certificate.
     pub node_ip: IpAddr,
-    /// Further addresses of the Node that go there.
+    /// Further addresses of the Node that go into its serving certificate.
     pub further_ips: Vec<IpAddr>,
     /// `DATA_DIR/agent`
     pub agent_dir: PathBuf,
-    /// Where the node reports what it waits for.
+    /// The health registry in which the node reports what it waits for.
     pub health: Health,
 }
 
 impl EnrollConfig {
-    /// Those that the serving certificate is for.
+    /// Returns the addresses that the serving certificate must be valid for.
     fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         [self.node_ip]
             .into_iter()
@@ -69,24 +69,24 @@ impl EnrollConfig {
 /// Where the join token comes from.
 #[derive(Debug, Clone)]
 pub enum TokenSource {
-    /// The operator gave it.
+    /// A join token that the operator gave.
     Given(EnrollToken),
-    /// A master gives it in exchange for a pre-shared token.
+    /// A join token that a master issues in exchange for a pre-shared token.
     Exchange(Arc<dyn TokenExchange>),
 }
 
 /// Gets a join token from a master.
 pub trait TokenExchange: std::fmt::Debug + Send + Sync {
-    /// Asks the master at this URL once.
+    /// Asks the master at the URL `server` for a join token, without retrying.
     fn exchange<'a>(&'a self, server: &'a str) -> BoxFuture<'a, Result<EnrollToken, EnrollError>>;
 }
 
-/// What of a join token an agent uses.
+/// The parts of a join token that an agent uses.
 #[derive(Clone)]
 pub struct EnrollToken {
     /// SHA-256 of the CA's public key.
     pub ca_hash: [u8; 32],
-    /// `ID.SECRET`
+    /// The bootstrap token, as `ID.SECRET`.
     pub bootstrap: String,
 }
 
@@ -114,28 +114,28 @@ pub enum EnrollError {
         found: String,
         expected: String,
     },
-    /// The server cannot be asked.
+    /// The server cannot be reached.
     #[error("{server} does not respond: {message}")]
     Unreachable { server: String, message: String },
-    /// `--server` is no address.
+    /// The value of `--server` is not a valid address.
     #[error("--server: {0:?} is not of the form https://HOST:PORT")]
     ServerAddress(String),
-    /// The request did not get through, or the cluster cannot take it now.
+    /// The request did not get through, or the cluster cannot handle it now.
     #[error("the cluster cannot accept a certificate request now: {0}")]
     Unavailable(String),
-    /// Another machine has the name.
+    /// Another machine has the node's name.
     #[error(transparent)]
     NameTaken(#[from] NameTaken),
-    /// The client certificate is of no use, and there is no token of the cluster.
+    /// The client certificate is no longer usable, and there is no token of the cluster to get another.
     #[error(
         "this node's certificate has expired or is not valid yet: set the clock if it is wrong, else give a new token: --token, \
          from `xebec token create`"
     )]
     Expired,
-    /// A new certificate was not taken.
+    /// The new certificate is not valid by this machine's clock.
     #[error("the new certificate is not valid by this machine's clock")]
     Clock,
-    /// The server is not of the cluster that the token is for.
+    /// The server does not belong to the cluster that the token is for.
     #[error(
         "{server} is not of the cluster that the token belongs to: its CA has the hash {found}, the token says {expected}; \
          nothing secret was sent"
@@ -145,17 +145,17 @@ pub enum EnrollError {
         found: String,
         expected: String,
     },
-    /// The cluster's CA was changed while the node was off, from the first step to the last: neither trusts the other now.
+    /// The cluster's CA was completely rotated while the node was off, so neither trusts the other now.
     #[error(
         "{server} is not of the cluster that this node has joined, or the cluster's CA was changed while this node was off: \
          its CA has the hash {found}; to join again, with its pods as they are, give a new token: --token, from \
          `xebec token create`"
     )]
     CaChanged { server: String, found: String },
-    /// What the server says of itself cannot be used.
+    /// The server's `cluster-info` cannot be used.
     #[error("{server} gives no usable cluster information: {reason}")]
     ClusterInfo { server: String, reason: String },
-    /// The API refused.
+    /// The API rejected the request.
     #[error("the cluster refuses this node: {0}")]
     Refused(String),
     /// The token is not one of the cluster's.
@@ -175,12 +175,12 @@ pub enum EnrollError {
     /// A key or certificate could not be made or read.
     #[error("certificate: {0}")]
     Certificate(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// A file of the node holds no certificate.
+    /// A certificate file of the node holds no valid certificate.
     #[error("certificate: {}: {source}", path.display())]
     CertificateFile {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The error from parsing the certificate file.
         source: CertificateError,
     },
 }
@@ -206,11 +206,12 @@ pub struct Enrolled {
     ca_changed: Arc<Notify>,
 }
 
-/// Takes the certificates that are there, or waits for a master and asks for them with the token. Whether those that are
-/// there are still good is found out while the agent runs: neither a master nor the clock can be relied on now.
+/// Uses the node's existing certificates, or waits for a master and requests them with the token. Whether existing certificates are still
+/// valid is checked while the agent runs, since neither a master nor the clock can be relied on now.
 ///
 /// # Errors
-/// See [`EnrollError`]; a wrong CA is found before the token is sent.
+///
+/// See [`EnrollError`]. A wrong CA is detected before the token is sent.
 #[inline(never)] // Boxed, so that this crate compiles it (docs/adr/0002).
 pub fn enroll(config: EnrollConfig) -> BoxFuture<'static, Result<Enrolled, EnrollError>> {
     Box::pin(enroll_node(config))
@@ -242,7 +243,7 @@ async fn enroll_node(config: EnrollConfig) -> Result<Enrolled, EnrollError> {
 }
 
 impl Enrolled {
-    /// The agent's port needs some certificate before the cluster has given one.
+    /// Ensures that there is a serving certificate, since the agent's port needs one even before the cluster has issued it.
     fn ensure_serving(&self) -> Result<(), EnrollError> {
         if self.files.has_serving() {
             return Ok(());
@@ -266,12 +267,12 @@ impl Enrolled {
         Pem::Path(self.files.ca())
     }
 
-    /// Who the node is to the API.
+    /// Returns the certificate and key with which the node authenticates to the API.
     pub fn client_identity(&self) -> Identity {
         identity(&self.files.client_pair())
     }
 
-    /// What the node shows to those who connect to it.
+    /// Returns the certificate and key that the node presents to its clients.
     pub fn serving_identity(&self) -> Identity {
         identity(&self.files.serving_pair())
     }
@@ -288,7 +289,7 @@ impl Enrolled {
         servers
     }
 
-    /// Where the servers that the cluster names are kept.
+    /// Returns the path of the file that stores the API servers which the cluster names.
     pub(crate) fn servers_file(&self) -> PathBuf {
         self.config.agent_dir.join(PKI).join("servers")
     }

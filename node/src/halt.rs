@@ -15,17 +15,17 @@ use node_runtime::logs;
 
 /// The files with the addresses that the agent has put on the loopback device.
 const DNS_ADDRESSES: [&str; 2] = ["cluster-dns", "cluster-dns-secondary"];
-/// The first release kept no such file.
+/// The cluster DNS address to assume if no file records it, as with the first release.
 const DEFAULT_DNS_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 43, 0, 10);
 /// containerd's database, in which the ids of its pods and containers and the names of their network namespaces occur.
 const DATABASE: &str = "containerd/root/io.containerd.metadata.v1.bolt/meta.db";
 const TASKS: &str = "containerd/state/io.containerd.runtime.v2.task/k8s.io";
-/// Where runc and CNI keep something under each container's id.
+/// The directories in which runc and CNI keep state under each container's id.
 const BY_CONTAINER: [&str; 2] = ["/run/containerd/runc/k8s.io", node_network::CNI_RESULTS];
 const ID_LENGTH: usize = 64;
 const UID_LENGTH: usize = 36;
 
-/// Saves what [`halt`] cannot find out by itself.
+/// Saves the cluster DNS addresses, which [`halt`] cannot find out by itself.
 pub(crate) fn save_dns_address(config: &AgentConfig) {
     // One of each family, and a file for each: version 0.2 reads the first.
     let mut files = DNS_ADDRESSES.iter().zip(&config.cluster_dns);
@@ -46,13 +46,13 @@ fn entries(folder: impl AsRef<Path>) -> impl Iterator<Item = (String, PathBuf)> 
     })
 }
 
-/// The uids of its pods. The second path is that of the first release.
+/// Returns the uids of the agent's pods, from their directories. The second path is that of the first release.
 fn pods(agent: &Path) -> impl Iterator<Item = String> {
     let folders = ["kubelet/pods", "pods"].map(|folder| entries(agent.join(folder)));
     folders.into_iter().flatten().map(|(uid, _)| uid)
 }
 
-/// Whether a name is known to the agent's containerd.
+/// Returns a function that tells whether a name occurs in the database of the agent's containerd.
 fn known(agent: &Path) -> impl Fn(&str) -> bool + use<> {
     let database = std::fs::read(agent.join(DATABASE)).unwrap_or_default();
     move |name| memchr::memmem::find(&database, name.as_bytes()).is_some()
@@ -77,10 +77,11 @@ fn folders_with_own_mounts(agent: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Leaves the node as a restart of its machine does. `data_dir` holds the folder `agent`; all data stay.
+/// Stops everything that the agent left running, leaving the node as a reboot does. `data_dir` holds the folder `agent`; all data is kept.
 ///
 /// # Errors
-/// Something is still there; a further call goes on with it.
+///
+/// Fails if something is still running or mounted; another call continues with it.
 pub async fn halt(data_dir: &Path) -> io::Result<()> {
     let Ok(agent) = data_dir.join("agent").canonicalize() else {
         return Ok(());
@@ -110,10 +111,11 @@ pub async fn halt(data_dir: &Path) -> io::Result<()> {
     removed.await.map_err(io::Error::other)
 }
 
-/// Deletes the data of a node that was halted, its volumes included, and what its pods left elsewhere.
+/// Deletes the data of a node that was halted, including its volumes, and what its pods left elsewhere.
 ///
 /// # Errors
-/// Something cannot be deleted. Nothing behind a mount is.
+///
+/// Fails if something cannot be deleted. Nothing behind a mount point is ever deleted.
 pub fn wipe(data_dir: &Path) -> io::Result<()> {
     let Ok(agent) = data_dir.join("agent").canonicalize() else {
         return Ok(());

@@ -1,7 +1,7 @@
-//! The API servers that the cluster names: watched, so that no load balancer is needed in front, and kept on disk, so that
-//! an agent which starts while the one of its flag is down asks the others.
+//! The API servers that the cluster names. They are watched, so that no load balancer is needed in front of them. They are also kept on
+//! disk, so that an agent which starts while the server of its flag is down asks the others.
 //!
-//! One URL in a line. The file is a help and no more: what cannot be read or written is as if nothing had been known.
+//! The file has one URL per line. It is best effort: if it cannot be read or written, no servers are known from it.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -12,10 +12,10 @@ use file_util::atomic_file;
 use node_core::api::Servers;
 use node_network::ServiceCache;
 
-/// The Service that leads to the API servers.
+/// The namespace of the Service `kubernetes`, which leads to the API servers.
 const NAMESPACE: &str = "default";
 const NAME: &str = "kubernetes";
-/// Wait after the file could not be written.
+/// The retry delay after the file of known servers could not be written.
 const RETRY: Duration = Duration::from_secs(30);
 
 /// Keeps `servers` and `file` in sync with the endpoints of the Service `kubernetes`.
@@ -39,7 +39,7 @@ pub(crate) async fn watch(services: Arc<ServiceCache>, servers: Servers, file: O
     }
 }
 
-/// Where the Service leads now.
+/// Returns the current endpoints of the Service `kubernetes`.
 fn endpoints(services: &ServiceCache) -> Vec<(IpAddr, u16)> {
     let mut found = Vec::new();
     for slice in services
@@ -56,7 +56,7 @@ fn endpoints(services: &ServiceCache) -> Vec<(IpAddr, u16)> {
     found
 }
 
-/// None if nothing is kept.
+/// Reads the URLs of the known API servers from the file; empty if there is no file.
 pub(crate) fn read(path: &Path) -> Vec<String> {
     let text = match std::fs::read_to_string(path) {
         Ok(text) => text,
@@ -69,7 +69,7 @@ pub(crate) fn read(path: &Path) -> Vec<String> {
     text.lines().map(str::to_owned).collect()
 }
 
-/// Replaces the file; whether that worked.
+/// Replaces the file of known API servers, and returns whether that succeeded.
 fn write(path: &Path, servers: &[String]) -> bool {
     let written = atomic_file::write(path, servers.join("\n") + "\n", 0o644);
     if let Err(error) = &written {
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_named_before_is_learned_too() {
+    async fn api_servers_listed_before_the_watch_started_are_learned_too() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("servers");
         let servers = Servers::parse(&["https://10.0.0.1:6443".to_owned()]).unwrap();
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_read_again() {
+    fn saved_api_servers_are_read_back() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("servers");
         assert!(read(&path).is_empty());

@@ -10,9 +10,9 @@ use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use file_util::atomic_file;
 use k8s_openapi::api::core::v1::Node;
 
-/// On Nodes and certificate requests: the public key, in hexadecimal digits.
+/// The annotation on Nodes and certificate requests that holds the node's public key, in hexadecimal digits.
 pub(crate) const ANNOTATION: &str = "xebec.io/node-key";
-/// On certificate requests: the signature of `spec.request`.
+/// The annotation on certificate requests that holds the signature of `spec.request`.
 const SIGNATURE: &str = "xebec.io/node-key-signature";
 const FILE: &str = "node-key";
 
@@ -49,7 +49,7 @@ impl NodeKey {
         annotations.get(ANNOTATION).map(String::as_str)
     }
 
-    /// As a Node names it.
+    /// Returns the public key in the form in which a Node's annotation has it.
     pub fn public(&self) -> String {
         hex::encode(self.0.public_key())
     }
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_data_directory_keeps_its_key() {
+    fn node_key_persists_in_the_data_directory() {
         let [first, second] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let public = |directory: &Path| NodeKey::open(directory).unwrap().public();
         assert_eq!(public(first.path()), public(first.path()));

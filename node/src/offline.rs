@@ -26,11 +26,11 @@ pub use checkpoint::has_stored_pods;
 /// How often changes are stored, and how often endpoints follow the pods during an outage.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// What the tasks work with.
+/// The dependencies of the tasks that keep pods running while the node is offline.
 #[derive(Clone)]
 pub(crate) struct Offline {
     pub(crate) config: Arc<AgentConfig>,
-    /// The client that replays nothing.
+    /// The direct client of the masters, which does not replay stored objects.
     pub(crate) masters: kube::Client,
     pub(crate) store: Store,
     pub(crate) pods: Arc<Pods>,
@@ -40,7 +40,7 @@ pub(crate) struct Offline {
     pub(crate) policy_gate: Arc<PolicyGate>,
 }
 
-/// The client for all that pods need of the API.
+/// Returns the API client for everything that pods need, which replays stored objects while the node is offline.
 pub(crate) fn client(config: &AgentConfig, masters: &kube::Client, store: &Store) -> kube::Client {
     if config.self_fence {
         masters.clone()
@@ -50,7 +50,7 @@ pub(crate) fn client(config: &AgentConfig, masters: &kube::Client, store: &Store
 }
 
 impl Offline {
-    /// A node that fences itself has promised the opposite: it starts nothing that no master has confirmed.
+    /// Starts the offline tasks, unless the node fences itself. Such a node has promised to start nothing that no master has confirmed.
     pub(crate) fn start(self, tasks: &Tasks) {
         checkpoint::remove_unused(&self.config);
         if !self.config.self_fence {

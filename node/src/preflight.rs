@@ -37,7 +37,8 @@ impl PreflightFailure {
     }
 }
 
-/// The programs that are not installed, for an agent that runs its own containerd or not, and uses iptables or not.
+/// Returns a failure for each required program that is not installed. Which are required depends on whether the agent runs its own
+/// containerd and uses iptables.
 pub fn check_programs(own_runtime: bool, iptables: bool) -> Vec<PreflightFailure> {
     let is_missing = |program| find_program(program).is_none();
     let install = |packages: &str| match ["apt-get", "dnf"]

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 const PREFIX: &str = "runtime.xebec.io/";
 const RETRY: Duration = Duration::from_secs(10);
 
-/// Keeps the labels true; ends only with the agent.
+/// Keeps the Node's runtime handler labels up to date, until the agent ends.
 pub(crate) async fn label_node(
     (client, mut seen, mut handlers): (Client, watch::Receiver<Arc<Node>>, Handlers),
 ) {
@@ -44,7 +44,8 @@ pub(crate) async fn label_node(
     }
 }
 
-/// As a merge patch. Every node has runc, and a name that no RuntimeClass can have gets no label.
+/// Returns the changes to the Node's handler labels as a merge patch. runc gets no label, since every node has it, nor does a name that no
+/// RuntimeClass can have.
 fn changes(
     labels: &BTreeMap<String, String>,
     handlers: &BTreeSet<String>,
@@ -68,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_follow_the_handlers() {
+    fn node_labels_follow_the_runtime_handlers() {
         let labels =
             json!({"zone": "a", "runtime.xebec.io/crun": "true", "runtime.xebec.io/kata": "true"});
         let labels = serde_json::from_value(labels).expect("labels");

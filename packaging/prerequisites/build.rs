@@ -3,7 +3,7 @@
 use std::env;
 use std::process::Command;
 
-/// What a tool is called, a shell command that succeeds if it is there, and its packages on Debian and on Fedora.
+/// For each required tool: its name, a shell command that succeeds if it is installed, and its packages on Debian and on Fedora.
 const TOOLS: [[&str; 4]; 3] = [
     [
         "a C++20 compiler",

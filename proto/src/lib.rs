@@ -54,12 +54,12 @@ pub mod deviceplugin {
     tonic::include_proto!("v1beta1");
 }
 
-/// The pod-resources API, which monitoring agents and network plugins ask.
+/// The pod-resources API, which monitoring agents and network plugins query.
 pub mod podresources {
     tonic::include_proto!("v1");
 }
 
-/// What a DRA driver serves on a node.
+/// The API that a DRA driver serves on a node.
 pub mod dra {
     pub mod v1 {
         tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1");

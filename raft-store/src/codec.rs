@@ -4,7 +4,7 @@
 
 use bytes::{Buf, Bytes};
 
-/// Bytes that are not what this program writes.
+/// The error for bytes that are not a valid encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed data: {0}")]
 pub struct DecodeError(pub &'static str);
@@ -28,7 +28,7 @@ pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Reads an unsigned LEB128 number and moves `data` behind it.
+/// Reads an unsigned LEB128 number and advances `data` past it.
 pub fn read_u64(data: &mut &[u8]) -> Result<u64, DecodeError> {
     let mut value = 0u64;
     for shift in (0..64).step_by(7) {
@@ -97,7 +97,7 @@ impl Reader {
         Ok(self.data.split_to(len as usize))
     }
 
-    /// A count of items that follow, each of at least one byte.
+    /// Reads the number of items that follow, each of which must take at least one byte.
     pub fn count(&mut self) -> Result<usize, DecodeError> {
         let count = self.u64()?;
         if count > self.data.len() as u64 {
@@ -106,7 +106,7 @@ impl Reader {
         Ok(count as usize)
     }
 
-    /// All that is left.
+    /// Returns all remaining bytes.
     pub fn rest(self) -> Bytes {
         self.data
     }

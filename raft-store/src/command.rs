@@ -1,6 +1,6 @@
-//! What is replicated: commands, the batches of them that make a log entry, and their responses.
+//! The replicated data: commands, the batches of commands that form a log entry, and their responses.
 //!
-//! The encoding is versioned; a command of a newer version than this program knows is an error, never skipped.
+//! The encoding is versioned. A command of a newer version than this program knows is an error, and is never skipped.
 
 use bytes::Bytes;
 
@@ -28,7 +28,7 @@ pub enum Command {
     Alarm {
         alarm: Alarm,
         on: bool,
-        /// The member turns it on and off by itself.
+        /// Whether the member raises and clears this alarm by itself.
         automatic: bool,
     },
     AuthChange(AuthChange),
@@ -53,7 +53,7 @@ pub enum Outcome {
     Auth,
 }
 
-/// Who proposed a batch: the member, the run of its process, and the batch's number within it.
+/// The origin of a batch: the member that proposed it, the run of that member's process, and the batch's number within the run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Origin {
     pub member: u64,

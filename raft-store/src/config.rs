@@ -11,19 +11,19 @@ use std::time::Duration;
 use crate::limits;
 use crate::peer::{PeerNetwork, PeerTls};
 
-/// How a member without data begins: a list of names and peer URLs is that of etcd's `--initial-cluster`, a name
-/// with several URLs comes several times.
+/// How a member without data bootstraps. A list of names and peer URLs corresponds to etcd's `--initial-cluster`, in which a name with
+/// several URLs appears several times.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Bootstrap {
-    /// Founds a cluster of its own, with ids chosen by chance.
+    /// Creates a new single-member cluster with random ids.
     #[default]
     Alone,
-    /// Founds a cluster with others, which are given the same list and token.
+    /// Creates a new cluster with other members, which are given the same list and token.
     Static {
         members: Vec<(String, String)>,
         token: String,
     },
-    /// Joins a cluster that has added it: one of `members` is asked who it is, by its peer URLs.
+    /// Joins a cluster that has already added this member. It looks up its identity, by its peer URLs, at one of `members`.
     Existing { members: Vec<(String, String)> },
 }
 
@@ -36,19 +36,19 @@ pub struct Config {
     pub name: String,
     /// URLs under which other members reach this one.
     pub peer_urls: Vec<String>,
-    /// Whether `peer_urls` apply to a member with data as well: it notifies the others that it has moved. etcd keeps what
-    /// the cluster knows.
+    /// Whether `peer_urls` also apply to a member that has data, which then notifies the others that it has moved. etcd instead keeps the
+    /// URLs that the cluster knows.
     pub peer_urls_may_change: bool,
     /// URLs to listen on for other members; none for a member that stays alone.
     pub listen_peer_urls: Vec<String>,
-    /// What a member without data does. Of no concern to one that has data.
+    /// How a member without data bootstraps. A member that has data ignores it.
     pub bootstrap: Bootstrap,
     /// How other members are reached; by default over TCP, with TLS where URLs say so and `peer_tls` has the files.
     pub peer_network: Option<Arc<dyn PeerNetwork>>,
     pub peer_tls: PeerTls,
-    /// URLs that clients are notified.
+    /// The URLs that are advertised to clients.
     pub client_urls: Vec<String>,
-    /// Refuse a directory of another cluster, if known from elsewhere.
+    /// The cluster id that the data directory must have, if it is known from elsewhere. A directory of another cluster is rejected.
     pub expected_cluster_id: Option<u64>,
     pub heartbeat: Duration,
     pub election_timeout: Duration,
@@ -58,10 +58,11 @@ pub struct Config {
     pub max_txn_ops: usize,
     /// Size of the state above which writes that need space are refused; 0 = no quota.
     pub quota_backend_bytes: u64,
-    /// Free space below which the disk is low: they are refused, too, unless a majority of the voters has more; 0 = do not look.
+    /// The free space in bytes below which the disk counts as low. Writes that need space are then rejected, unless a majority of the
+    /// voters has more. 0 disables the check.
     pub disk_reserve_bytes: u64,
     pub block_cache_bytes: usize,
-    /// Size of one file of the log, bytes. Some of them are kept for members that were away.
+    /// The size of one log segment file, in bytes. Some segments are retained for members that were offline.
     pub log_segment_bytes: u64,
     pub watch_ring_bytes: usize,
 }
@@ -114,13 +115,15 @@ impl Config {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Options {
-    /// The election timeout stays as configured. Otherwise it is a minimum, and grows with the measured round trip.
+    /// Whether the election timeout stays as configured. Otherwise the configured value is a minimum, and the timeout grows with the
+    /// measured round trip.
     pub fixed_timers: bool,
-    /// The member compares its hash with the others' at its start and at this interval, and is repaired if a majority differs.
+    /// The interval at which the member compares its hash with the other members', in addition to once at its start. It is repaired if a
+    /// majority differs.
     pub hash_check_interval: Option<Duration>,
     /// What an operator can do if data is wrong and no healthy majority is left. It is appended to such errors.
     pub recovery_advice: String,
-    /// Peer URLs that other members had lately. A member whose state is unreadable reports a new address of its own there.
+    /// The peer URLs that other members had recently. A member whose state is unreadable reports its own new address to them.
     pub known_peer_urls: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Stored data that cannot be read as it was written. Only this type leads to a repair; no message's text does.
+//! Damage: stored data that cannot be read as it was written. Only this type triggers a repair; the text of an error message never does.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,8 @@ use crate::OpenError;
 use crate::disk::WriteError;
 use crate::mvcc::engine::EngineError;
 
-/// How a disk or file system reports a block that it cannot return: a bad sector, or a failed checksum of Btrfs, ZFS, ext4 or XFS.
+/// The `errno` values with which a disk or file system reports an unreadable block: a bad sector, or a failed checksum of Btrfs, ZFS, ext4
+/// or XFS.
 pub const BAD_BLOCK_ERRORS: [i32; 3] = [libc::EIO, libc::EBADMSG, libc::EUCLEAN];
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,7 +41,8 @@ pub fn is_bad_block(error: &io::Error) -> bool {
             .is_some_and(|code| BAD_BLOCK_ERRORS.contains(&code))
 }
 
-/// The error of reading a file of the log from its start.
+/// Returns a function that converts an I/O error from reading the log file `file` into an [`OpenError`]. A bad block becomes damage at
+/// offset 0.
 pub fn log_read_failed(file: &Path) -> impl FnOnce(io::Error) -> OpenError {
     move |error| {
         if is_bad_block(&error) {
@@ -51,7 +53,7 @@ pub fn log_read_failed(file: &Path) -> impl FnOnce(io::Error) -> OpenError {
     }
 }
 
-/// An [`OpenError`] that tells damage and a full disk from all else. The public type cannot gain a variant compatibly.
+/// An [`OpenError`] that distinguishes damage and a full disk from all other errors. The public type cannot gain a variant compatibly.
 #[derive(Debug, thiserror::Error)]
 pub enum DataError {
     #[error(transparent)]

@@ -1,4 +1,4 @@
-//! The data directory: whose it is, in which format, and that only one process uses it.
+//! The data directory: which member owns it, its format version, and the lock that keeps other processes out.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/datadir`.
 
@@ -26,37 +26,38 @@ const LOCK: &str = "LOCK";
 const LOG: &str = "log";
 const STATE: &str = "state";
 const SNAPSHOTS: &str = "snap";
-/// There while a repair is unfinished. Older versions refuse the directory then, and so cannot vote with it.
+/// The marker file that exists while a repair is unfinished. Older versions reject a directory that has it, and so cannot vote with its
+/// data.
 pub const REPAIR: &str = "repair.json";
-/// Holds the old data and the list of repairs. It is the one name that all older versions pass over.
+/// The directory that holds the old data and the list of repairs. It is the only name that all older versions ignore.
 pub const LOST_AND_FOUND: &str = "lost+found";
-/// A file that only occupies space.
+/// The name of the ballast file, which only reserves disk space.
 pub const BALLAST: &str = "ballast";
 
-/// Who the member is, and which of its directories count: one file, replaced as a whole, so that a state that was
-/// installed from a snapshot or a restored cluster is there completely or not at all.
+/// The member's identity, and which of its log and state directories are current. It is one file that is replaced atomically, so that a
+/// state installed from a snapshot, or a restored cluster, is either complete or absent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Identity {
     pub format: u32,
     pub cluster_id: u64,
     pub member_id: u64,
-    /// Chosen at random when the directory is created: distinguishes its data from other data under the same ids.
+    /// A random number chosen when the directory is created, which distinguishes its data from other data under the same ids.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub incarnation: u64,
-    /// The member was added to a cluster that existed: it must never found one under these ids.
+    /// Whether the member was added to an existing cluster. It must then never create a cluster under these ids.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joined: bool,
-    /// The state is in `state`, or in `state.N` once it was replaced N times.
+    /// The number of times N that the state was replaced. The state is in `state` at first, and then in `state.N`.
     #[serde(default, skip_serializing_if = "is_zero")]
     state_generation: u64,
-    /// Likewise the log.
+    /// The number of times N that the log was replaced. The log is in `log` at first, and then in `log.N`.
     #[serde(default, skip_serializing_if = "is_zero")]
     log_generation: u64,
 }
 
 impl Identity {
-    /// For a directory that has this member's data in `log` and `state`.
+    /// Returns this identity for a directory that has the member's data in `log` and `state`.
     pub fn without_generations(self) -> Self {
         Self {
             state_generation: 0,
@@ -82,11 +83,11 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// A directory that this process owns; the lock goes with it.
+/// A data directory that this process has locked. Dropping it releases the lock.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
-    /// Who the member was when the directory was opened.
+    /// The member's identity at the time when the directory was opened.
     pub identity: Identity,
     current: Mutex<Identity>,
     _lock: File,
@@ -106,7 +107,7 @@ impl DataDir {
         Self::open_as(path, expected_cluster_id, founder)
     }
 
-    /// Likewise, with all that an identity says.
+    /// Locks and opens the directory like [`DataDir::open`], but `new_identity` provides a complete identity.
     pub fn open_as(
         path: &Path,
         expected_cluster_id: Option<u64>,
@@ -161,7 +162,7 @@ impl DataDir {
         })
     }
 
-    /// Opens a directory only if it is a member's.
+    /// Opens the directory only if it holds a member's data.
     pub fn open_existing(path: &Path) -> Result<Option<Self>, OpenError> {
         if read_identity(path)?.is_none() {
             return Ok(None);
@@ -169,7 +170,7 @@ impl DataDir {
         Self::open(path, None, || unreachable!("the identity is there")).map(Some)
     }
 
-    /// Removes what was replaced, or did not come to replace anything. Only for data that is verified.
+    /// Removes the log and state directories that were replaced or never adopted. Call it only once the data is verified.
     pub fn sweep(&self) -> Result<(), OpenError> {
         let identity = *self.current.lock();
         sweep(&self.path, &identity).map_err(|source| OpenError::DataDir {
@@ -195,7 +196,7 @@ impl DataDir {
         generation(&self.path, STATE, self.current.lock().state_generation)
     }
 
-    /// Where snapshots of other members are taken in.
+    /// Returns the directory in which snapshots from other members are received.
     pub fn snapshots(&self) -> PathBuf {
         self.path.join(SNAPSHOTS)
     }
@@ -224,8 +225,8 @@ impl DataDir {
         ))
     }
 
-    /// From now on the state in [`DataDir::next_state`], which is durable, is this member's. On an error the old one
-    /// still is, or nobody knows: the process must not go on.
+    /// Switches this member to the state in [`DataDir::next_state`], which must be durable. After an error, either the old state is still
+    /// current or it is unknown which one is, so the process must not continue.
     pub fn adopt_state(&self) -> io::Result<()> {
         let mut current = self.current.lock();
         let mut next = *current;
@@ -235,7 +236,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// From now on the member never founds a cluster, even with an empty log.
+    /// Records that the member has joined a cluster, so that it never creates one, even with an empty log.
     pub fn mark_joined(&self) -> io::Result<()> {
         let mut current = self.current.lock();
         if !current.joined {
@@ -249,7 +250,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// Writes the identity back if it was deleted; whether it was.
+    /// Rewrites the identity file if it was deleted, and returns whether it was.
     pub fn restore_identity(&self) -> io::Result<bool> {
         if self.path.join(IDENTITY).try_exists()? {
             return Ok(false);
@@ -284,9 +285,8 @@ impl DataDir {
         Ok(())
     }
 
-    /// Makes the directory another member's: with the state in [`DataDir::next_state`], which is durable, and with
-    /// the log in [`DataDir::next_log`], likewise. To be called while neither is open; open the directory again
-    /// afterwards.
+    /// Gives the directory another member's identity, with the state in [`DataDir::next_state`] and the log in [`DataDir::next_log`], both
+    /// of which must be durable. Call it while neither is open, and open the directory again afterwards.
     pub fn adopt_identity(self, new: Identity) -> io::Result<()> {
         let mut next = *self.current.lock();
         next.cluster_id = new.cluster_id;
@@ -297,13 +297,14 @@ impl DataDir {
         write_identity(&self.path, &next)
     }
 
-    /// Makes durable which directories there are: files in one that is lost are lost, too, however often they were synced.
+    /// Syncs the directory, so that its subdirectories are durable. If a subdirectory is lost, so are its files, however often they were
+    /// synced.
     pub fn sync(&self) -> io::Result<()> {
         File::open(&self.path)?.sync_all()
     }
 }
 
-/// Makes the directory and those above it, for as long as power may be lost.
+/// Creates the directory and its parents durably, so that they survive a power loss.
 fn create(path: &Path) -> io::Result<()> {
     let path = std::path::absolute(path)?;
     let new: Vec<&Path> = path.ancestors().take_while(|path| !path.exists()).collect();
@@ -331,7 +332,7 @@ fn generation(path: &Path, name: &str, generation: u64) -> PathBuf {
     }
 }
 
-/// Which generation of `name` an entry of the directory is.
+/// Returns the generation of `name` that the directory entry `entry` holds, if any.
 fn parse_generation(entry: &str, name: &str) -> Option<u64> {
     match entry.strip_prefix(name)? {
         "" => Some(0),
@@ -407,7 +408,7 @@ fn check_entries(path: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// The name of a log or state that is there.
+/// Returns the name of a used log directory or a state directory in `path`, if there is one.
 fn parts(path: &Path) -> io::Result<Option<String>> {
     for entry in fs::read_dir(path)? {
         let name = entry?.file_name().to_string_lossy().into_owned();

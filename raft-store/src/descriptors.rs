@@ -1,6 +1,6 @@
-//! The process's file descriptors: connections leave enough of them for the store's own files.
+//! Limits the file descriptors that connections use, so that enough remain for the store's own files.
 //!
-//! The system gives out the lowest free one. So a connection with a high one says how many are in use, by whomever.
+//! The system assigns the lowest free descriptor, so a connection with a high one shows how many are in use in the whole process.
 
 use std::io;
 use std::net::TcpStream;
@@ -11,10 +11,10 @@ use rustix::process::{Resource, getrlimit};
 
 /// Descriptors that connections leave free: for the state's files (`set_max_open_files`), the log's and the members' streams.
 const RESERVED_FOR_FILES: u64 = 512;
-/// Time between two looks at whether one has become free.
+/// The interval between checks for a free file descriptor.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// From this descriptor on connections wait.
+/// Returns the lowest file descriptor that is reserved for files. A connection with this descriptor or a higher one waits.
 fn first_reserved(limit: Option<u64>) -> RawFd {
     let limit = limit.unwrap_or(u64::MAX);
     // Where there are few, half of them.
@@ -22,7 +22,7 @@ fn first_reserved(limit: Option<u64>) -> RawFd {
     RawFd::try_from(first).unwrap_or(RawFd::MAX)
 }
 
-/// Lets a connection that was accepted wait until enough others have ended.
+/// Delays an accepted connection until enough other connections have closed to leave file descriptors for the store's files.
 pub async fn wait_for_descriptor(mut stream: TcpStream) -> TcpStream {
     let first_reserved = first_reserved(getrlimit(Resource::Nofile).current);
     if stream.as_raw_fd() < first_reserved {
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn some_are_kept_for_files() {
+    fn some_file_descriptors_are_reserved_for_files() {
         let check = |limit, expect| assert_eq!(first_reserved(limit), expect, "{limit:?}");
         check(Some(256), 128);
         check(Some(1024), 512);
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_opened_once_there_is_a_descriptor() {
+    fn opening_a_file_waits_for_a_free_descriptor() {
         let tries = Cell::new(0);
         let opened = open_with_retry(|| {
             tries.set(tries.get() + 1);

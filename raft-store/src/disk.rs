@@ -1,7 +1,7 @@
-//! The disk under a member: whether it is low on bytes or inodes, which other members' disks are, and what a write does that
-//! finds it full (docs/adr/0062).
+//! A member's disk: whether it is low on bytes or inodes, which other members' disks are low, and what a write does when the disk is full
+//! (docs/adr/0062).
 //!
-//! None of this is replicated: apply must not know it. Must not know Raft.
+//! None of this is replicated, so apply must not depend on it. This module must not know Raft.
 
 mod reserve;
 
@@ -21,24 +21,26 @@ use crate::limits;
 pub use reserve::Amount;
 use reserve::Reserve;
 
-/// What a start needs: the files that the state's database writes when it opens, and those of the program around the store.
+/// The disk space that a start needs, for the files that the state's database writes when it opens and for those of the program around the
+/// store.
 const FOR_START: Amount = Amount::new(4 << 20, 32);
-/// What a short segment of the log needs.
+/// The disk space that a short log segment needs.
 pub const FOR_LOG: Amount = Amount::new(2 << 20, 4);
-/// What a flush of the state needs.
+/// The disk space that a flush of the state needs.
 pub const FOR_STATE: Amount = Amount::new(16 << 20, 16);
-/// What other programs get at a time: little, since whatever fills the disk may take it.
+/// The part of the reserve that is released to other programs at a time. It is small, because whatever is filling the disk may take it.
 const FOR_OTHERS: Amount = Amount::new(128 << 10, 4);
-/// What a running member leaves of the reserve for the next starts.
+/// The part of the reserve that a running member keeps for later starts.
 const RESERVED_FOR_STARTS: Amount = Amount::new(8 << 20, 64);
-/// What other programs leave of it.
+/// The part of the reserve that is never released to other programs.
 const RESERVED_FOR_STORE: Amount = Amount::new(24 << 20, 128);
 /// The wait before a write that found the disk full is tried again.
 const RETRY: Duration = Duration::from_millis(200);
-/// RocksDB looks for space every 5 s: only then is it known whether what was released is enough.
+/// The interval between releases from the reserve. RocksDB checks for free space every 5 s, and only then is it known whether a release was
+/// enough.
 const RELEASE_EVERY: Duration = Duration::from_secs(6);
 
-/// For how long a lack of space is reported after it was last met. The leader repeats a snapshot far more often.
+/// How long a lack of space is reported after it last occurred. The leader retries a snapshot far more often.
 const SHORTAGE_HOLDS: Duration = Duration::from_secs(30);
 
 /// The disk of one member, as it was last measured.
@@ -46,21 +48,21 @@ const SHORTAGE_HOLDS: Duration = Duration::from_secs(30);
 #[non_exhaustive]
 pub struct DiskStatus {
     pub free_bytes: u64,
-    /// `u64::MAX` on a file system without a limit.
+    /// The number of free inodes, or `u64::MAX` on a file system without a limit.
     pub free_inodes: u64,
-    /// It has too few of either, or a write waits for space.
+    /// Whether the disk has too few free bytes or inodes, or a write is waiting for space.
     pub is_low: bool,
-    /// It is low, and the other voters have no majority with space: writes that need space are refused.
+    /// Whether writes that need space are rejected, because this disk is low and the other voters have no majority with space.
     pub blocks_writes: bool,
-    /// A write found the disk full and waits: the member applies nothing meanwhile.
+    /// Whether a write found the disk full and is waiting. The member applies nothing meanwhile.
     pub is_waiting: bool,
-    /// Time since it was measured.
+    /// The time since the disk was last measured.
     pub age: Duration,
     /// For how long a sync of the log has been unfinished, once that is more than [`limits::DISK_HUNG_AFTER`].
     pub hung: Option<Duration>,
 }
 
-/// What a member with a low disk sends the others.
+/// The notice that a member with a low disk sends to the other members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskNotice {
     pub is_low: bool,
@@ -70,18 +72,18 @@ pub struct DiskNotice {
 pub struct Disk {
     path: PathBuf,
     member: u64,
-    /// It is low below this; no bytes: it is not measured.
+    /// The free space below which the disk is low. If its bytes are 0, the disk is not measured.
     threshold: Amount,
     reserve: Reserve,
     known: Mutex<DiskState>,
-    /// Whether any notice in `known` blocks writes: every write asks.
+    /// Whether any notice in `known` blocks writes. It is cached here because every write checks it.
     refuses_writes: AtomicBool,
-    /// Writes that wait for space.
+    /// The number of writes that are waiting for space.
     waiting: AtomicUsize,
     closed: AtomicBool,
-    /// When the write of the log began that is in progress.
+    /// The start time of the log write that is in progress.
     syncing_since: Mutex<Option<Instant>>,
-    /// The bytes that were lacking for the leader's state, and when.
+    /// The number of bytes that were missing to receive the leader's state, and when that was found.
     shortage: Mutex<Option<(u64, Instant)>>,
 }
 
@@ -89,7 +91,7 @@ struct DiskState {
     free: Amount,
     measured: Instant,
     own: DiskNotice,
-    /// Of other members, with the time when it came.
+    /// The disk notices of other members, each with the time when it arrived.
     notices: BTreeMap<u64, (DiskNotice, Instant)>,
     shared_until: Instant,
 }
@@ -150,12 +152,12 @@ impl Disk {
         }
     }
 
-    /// The free space with which a low disk recovers. It is above the threshold, so that the state does not go back and forth.
+    /// Returns the free space at which a low disk recovers. It is above the threshold, so that the state does not flap.
     pub fn enough(&self) -> Amount {
         Amount::new(self.threshold.bytes / 4 * 5, self.threshold.inodes / 4 * 5)
     }
 
-    /// Measures the free space, and fills or shares the reserve; whether the disk is low.
+    /// Measures the free space, and refills or shares the reserve. Returns whether the disk is low.
     pub fn measure(&self) -> bool {
         let (was_low, shared_until) = {
             let known = self.known.lock();
@@ -199,7 +201,7 @@ impl Disk {
         known.own
     }
 
-    /// Takes in what another member says of its disk.
+    /// Records another member's notice about its disk.
     pub fn note(&self, member: u64, notice: DiskNotice) {
         let mut known = self.known.lock();
         known.notices.insert(member, (notice, Instant::now()));
@@ -219,7 +221,7 @@ impl Disk {
         self.refuses_writes.load(Ordering::Relaxed)
     }
 
-    /// The members, this one included, of whose disk that is said.
+    /// Returns the members, including this one, whose disk notice satisfies `such`.
     pub fn members(&self, such: impl Fn(&DiskNotice) -> bool) -> BTreeSet<u64> {
         self.known.lock().members(self.member, such)
     }
@@ -237,14 +239,15 @@ impl Disk {
         }
     }
 
-    /// Whether so many bytes, and the files of a flush, can be written without the reserve.
+    /// Returns whether `bytes`, and the files of a flush, can be written without using the reserve.
     pub fn has_space_for(&self, bytes: u64) -> bool {
         let needed = Amount::new(bytes, FOR_STATE.inodes);
         self.threshold.bytes == 0
             || Amount::free(&self.path).map_or(true, |free| free.covers(needed))
     }
 
-    /// [`Self::has_space_for`] the leader's state. A lack of space is logged, and shows in [`Self::missing_bytes`].
+    /// Checks with [`Self::has_space_for`] whether the leader's state fits. A lack of space is logged, and reported by
+    /// [`Self::missing_bytes`].
     pub fn require_space(&self, bytes: u64) -> bool {
         if self.has_space_for(bytes) {
             *self.shortage.lock() = None;
@@ -263,7 +266,7 @@ impl Disk {
         false
     }
 
-    /// What [`Self::require_space`] has lacked lately.
+    /// Returns the number of bytes that [`Self::require_space`] has recently found missing.
     pub fn missing_bytes(&self) -> u64 {
         let lately = self
             .shortage
@@ -272,7 +275,7 @@ impl Disk {
         lately.map_or(0, |(bytes, _)| bytes)
     }
 
-    /// For this long, other programs get a little of the reserve whenever the disk is full.
+    /// Releases a little of the reserve to other programs whenever the disk is full, for `duration`.
     pub fn share_reserve(&self, duration: Duration) {
         self.known.lock().shared_until = Instant::now() + duration;
     }
@@ -282,7 +285,7 @@ impl Disk {
         *self.syncing_since.lock() = syncing.then(Instant::now);
     }
 
-    /// For how long the disk has been hung. One that is full is not.
+    /// Returns how long the disk has been hung, if it is. A full disk does not count as hung.
     pub fn hung(&self) -> Option<Duration> {
         let unfinished = self.syncing_since.lock().as_ref()?.elapsed();
         (unfinished > limits::DISK_HUNG_AFTER && !self.is_waiting()).then_some(unfinished)
@@ -292,7 +295,7 @@ impl Disk {
         self.waiting.load(Ordering::Relaxed) > 0
     }
 
-    /// From now on no write waits for space: the member stops.
+    /// Stops writes from waiting for space, because the member is shutting down.
     pub fn close(&self) {
         self.closed.store(true, Ordering::SeqCst);
     }
@@ -337,7 +340,7 @@ impl Disk {
 struct Wait<'a> {
     disk: &'a Disk,
     needed: Amount,
-    /// None until the write has failed.
+    /// The time when space was last released from the reserve for this write, or `None` until the write has failed.
     released: Option<std::time::Instant>,
 }
 

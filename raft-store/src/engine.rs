@@ -1,7 +1,7 @@
-//! The state on disk: RocksDB behind the core's `Read`, without a write-ahead log (the Raft log is one).
+//! The state on disk: RocksDB behind the core's `Read`, without a write-ahead log, because the Raft log serves as one.
 //!
-//! All families flush together, so that after a crash they are of one moment: that of the applied index among them.
-//! Must not know revisions or Raft.
+//! All column families flush together, so that after a crash they are all consistent with the applied index that they store. This module
+//! must not know revisions or Raft.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/backend`.
 
@@ -47,7 +47,7 @@ pub struct Engine {
 /// Where the database is stored.
 struct Directory {
     path: PathBuf,
-    /// Another database replaced it.
+    /// Whether another database has replaced the one in this directory.
     retired: AtomicBool,
 }
 
@@ -64,7 +64,7 @@ impl Drop for Directory {
 type DbSnapshot<'a> = SnapshotWithThreadMode<'a, DB>;
 
 self_cell!(
-    /// A consistent view of one moment, with what keeps it alive.
+    /// A consistent point-in-time view of the database, which also keeps the database open.
     pub struct Snapshot {
         owner: Arc<Engine>,
         #[covariant]
@@ -155,7 +155,8 @@ impl Engine {
         Ok(Some(engine))
     }
 
-    /// The damage that any caller has met. Errors lose their type on the way through openraft and the public API.
+    /// Returns the first damage that any caller has encountered. It is kept here because errors lose their type on the way through openraft
+    /// and the public API.
     pub fn damage(&self) -> Option<&Damage> {
         self.damage.get()
     }
@@ -185,7 +186,7 @@ impl Engine {
         }
     }
 
-    /// Another database replaced this one: its files are deleted when its last view is dropped.
+    /// Marks this database as replaced by another, so that its files are deleted when its last view is dropped.
     pub fn retire(&self) {
         self.directory.retired.store(true, Ordering::SeqCst);
     }
@@ -229,13 +230,12 @@ impl Engine {
             .map_err(|error| self.failed(error))
     }
 
-    /// Ends the engine's own threads' work: a process that ends meanwhile would pull the ground from under them. Nothing can be
-    /// flushed after this.
+    /// Stops RocksDB's background threads, which must not be running when the process exits. Nothing can be flushed after this.
     pub fn rest(&self) {
         self.db.cancel_all_background_work(true);
     }
 
-    /// Gives back the space of removed rows.
+    /// Compacts the database to reclaim the space of deleted rows.
     pub fn compact(&self) {
         for family in Family::ALL {
             self.merge(family, BottommostLevelCompaction::IfHaveCompactionFilter);
@@ -261,13 +261,13 @@ impl Engine {
             .compact_range_cf_opt(self.family(family), None::<&[u8]>, None::<&[u8]>, &options);
     }
 
-    /// The sum of a numeric property.
+    /// Returns the sum of a numeric RocksDB property over `families`.
     fn property(&self, families: &[Family], name: &str) -> u64 {
         let of = |family: &Family| self.db.property_int_value_cf(self.family(*family), name);
         families.iter().flat_map(of).flatten().sum()
     }
 
-    /// What [`Self::compact`] rewrites at most.
+    /// Returns the size of the table files in bytes, which is the most that [`Self::compact`] rewrites.
     pub fn table_bytes(&self) -> u64 {
         self.property(&Family::ALL, "rocksdb.live-sst-files-size")
     }
@@ -288,7 +288,7 @@ impl Engine {
     }
 }
 
-/// Rows written in batches of bounded size: for a database that nobody uses yet.
+/// A bulk writer that writes rows in batches of bounded size, for a database that is not in use yet.
 pub struct Bulk<'a> {
     engine: &'a Engine,
     batch: WriteBatch,
@@ -316,14 +316,15 @@ impl<'a> Bulk<'a> {
         written.map_err(failed)
     }
 
-    /// Writes what is left. Nothing is durable before a flush.
+    /// Writes the remaining rows. Nothing is durable before a flush.
     pub fn finish(mut self) -> Result<(), EngineError> {
         self.write()
     }
 }
 
-/// It stays empty. But after a flush has found the disk full, RocksDB refuses writes until the largest write buffer of any family
-/// fits on the disk, and the default of 64 MiB is more than the whole reserve.
+/// Returns the descriptor of the default column family, which stays empty. Its write buffer still matters: after a flush has found the disk
+/// full, RocksDB rejects writes until the largest write buffer of any family fits on the disk, and the default of 64 MiB is more than the
+/// whole reserve.
 fn default_family() -> ColumnFamilyDescriptor {
     let mut options = Options::default();
     options.set_write_buffer_size(limits::WRITE_BUFFER_BYTES);
@@ -437,7 +438,7 @@ impl Read for Engine {
 }
 
 impl Snapshot {
-    /// A view of this moment.
+    /// Takes a snapshot of the engine's current state.
     pub fn take(engine: &Arc<Engine>) -> Self {
         Snapshot::new(engine.clone(), |engine| engine.db.snapshot())
     }
@@ -447,7 +448,7 @@ impl Snapshot {
         self.borrow_owner()
     }
 
-    /// Visits all rows of a family once, past the cache.
+    /// Visits all rows of a column family once, without filling the block cache.
     pub fn scan_all(&self, family: Family, visit: &mut Visit<'_>) -> Result<(), EngineError> {
         let mut options = self.options();
         options.fill_cache(false);

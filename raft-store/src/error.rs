@@ -56,12 +56,12 @@ pub enum Error {
     LeaseTtlTooLarge,
     #[error("etcdserver: request is too large")]
     RequestTooLarge,
-    /// Nothing was changed.
+    /// The transaction's response would be too large. Nothing was changed.
     #[error(
         "etcdserver: the transaction reads too much: its ranges may return 64 MiB in total; read them separately"
     )]
     AnswerTooLarge,
-    /// What it reads has grown since it was proposed.
+    /// The transaction took effect, but its response is too large, because the data that it reads has grown since it was proposed.
     #[error(
         "etcdserver: the transaction took effect, but its ranges read too much for one response: read them separately"
     )]
@@ -115,7 +115,7 @@ pub enum Error {
     ClusterIdMismatch,
     #[error("etcdserver: server stopped")]
     Stopped,
-    /// The write's fence does not hold: whoever wrote has lost its leadership. Nothing was changed.
+    /// The write's fence does not hold, because the writer has lost its leadership. Nothing was changed.
     #[error("the write's fence no longer holds")]
     Fenced,
     /// The write entered the log of a leader that is gone; it may or may not take effect.
@@ -173,7 +173,8 @@ impl Error {
         }
     }
 
-    /// Whether every member would return the same: an outcome of apply, not of this moment or machine.
+    /// Returns whether every member would return the same error, because it results from applying the command and not from this moment or
+    /// machine.
     pub fn is_deterministic(&self) -> bool {
         !matches!(
             self,

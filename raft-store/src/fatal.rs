@@ -1,6 +1,6 @@
 //! Exits the process when continuing could lose or corrupt data.
 //!
-//! Not an orderly end on purpose: nothing may be written any more, least of all what destructors would write.
+//! The exit is deliberately not orderly: nothing more may be written, least of all by destructors.
 
 use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -31,7 +31,7 @@ fn exit(what: &str, error: &dyn Display, advice: &str) -> ! {
     std::process::exit(1)
 }
 
-/// Runs what others wait for without end: a panic in it is the end of the process.
+/// Runs `work`, and exits the process if it panics, because other tasks would wait for it forever.
 pub fn ends_the_process<T>(what: &str, work: impl FnOnce() -> T) -> T {
     catch_unwind(AssertUnwindSafe(work))
         .unwrap_or_else(|_| end_process(what, &"panicked (see the message above)"))

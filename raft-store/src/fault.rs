@@ -1,4 +1,4 @@
-//! Faults that tests inject into this process; without one, a look at an atomic is all that they cost.
+//! Faults that tests inject into this process. While none is injected, each hook costs only an atomic load.
 
 use std::cell::Cell;
 use std::io;
@@ -6,19 +6,19 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 static LOG_SYNCS_LEFT: AtomicU64 = AtomicU64::new(u64::MAX);
 
-/// Lets every sync of a log fail once `count` more have succeeded.
+/// Makes every log sync fail after `count` more have succeeded.
 pub fn fail_log_sync_after(count: u64) {
     LOG_SYNCS_LEFT.store(count, Ordering::SeqCst);
 }
 
 static CLEANING_FAILS: AtomicBool = AtomicBool::new(false);
 
-/// Lets whatever cleans up after a compaction fail from now on.
+/// Makes the cleanup after a compaction fail from now on.
 pub fn fail_cleaning() {
     CLEANING_FAILS.store(true, Ordering::SeqCst);
 }
 
-/// Called before what cleaning removes is written.
+/// A fault hook that is called before the cleanup after a compaction writes its deletions.
 pub(crate) fn before_cleaning() -> io::Result<()> {
     if CLEANING_FAILS.load(Ordering::Relaxed) {
         Err(io::Error::from_raw_os_error(libc::EIO))
@@ -27,7 +27,7 @@ pub(crate) fn before_cleaning() -> io::Result<()> {
     }
 }
 
-/// Called before a sync of the log.
+/// A fault hook that is called before a sync of the log.
 pub(crate) fn before_log_sync() -> io::Result<()> {
     if LOG_SYNCS_LEFT.load(Ordering::Relaxed) == u64::MAX {
         return Ok(());
@@ -45,8 +45,8 @@ thread_local! {
     static POWER_IS_LOST: Cell<bool> = const { Cell::new(false) };
 }
 
-/// While the power is lost, members that go away on this thread (a simulation's) leave behind what was synced, and
-/// any part of what was not.
+/// Starts or ends a simulated power loss. While it lasts, members that stop on this thread, which is a simulation's, keep what was synced
+/// and an arbitrary part of what was not.
 pub fn lose_power(lost: bool) {
     POWER_IS_LOST.set(lost);
 }

@@ -1,7 +1,7 @@
-//! Every decoder that faces the network or the disk, fed with arbitrary bytes: none may panic, loop or ask for memory
-//! beyond its input. One row per decoder; a short run of each is a test, `examples/fuzz_decoders.rs` makes long ones.
+//! Fuzz targets for every decoder that faces the network or the disk: on arbitrary bytes, none may panic, loop or allocate memory beyond
+//! the size of its input. There is one target per decoder. A test runs each briefly, and `examples/fuzz_decoders.rs` does long runs.
 //!
-//! The front that clients see has a table of its own, of the same form.
+//! The client-facing front has its own table of the same form.
 
 mod cost;
 mod disk;
@@ -12,15 +12,15 @@ mod peers;
 pub use crate::mvcc::validate::txn as validate_txn;
 pub use feed::{check, command};
 
-/// A decoder.
+/// A fuzz target: one decoder, with its sample inputs.
 #[derive(Debug)]
 pub struct Target {
     pub name: &'static str,
-    /// Well-formed inputs, from which foreign ones are made; the decoder takes each.
+    /// Returns well-formed inputs, which the decoder must accept and from which the fuzzer derives mutated inputs.
     pub samples: fn() -> Vec<Vec<u8>>,
-    /// Whether the bytes were taken. What was decoded must encode to what decodes to the same.
+    /// Decodes the bytes, and returns whether they were accepted. A decoded value must survive a round trip through its encoding.
     pub decode: fn(&[u8]) -> bool,
-    /// Inputs of the short run.
+    /// The number of inputs in the short run.
     pub inputs: u64,
 }
 
@@ -38,7 +38,7 @@ impl Target {
         }
     }
 
-    /// For a decoder that works on files.
+    /// Reduces the number of inputs in the short run, for a slow decoder that works on files.
     const fn slow(self) -> Self {
         Self {
             inputs: 150,

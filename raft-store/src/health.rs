@@ -1,11 +1,11 @@
-//! What a member knows of the health of all members: the facts from which a program decides whether one may fail now.
+//! A member's view of the health of all members: the facts from which a program decides whether the cluster can lose a member now.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The members as one of them sees them. Each asks all others once a second.
+/// The health of all members, as one of them sees it. Each member probes all others once a second.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Health {
@@ -15,45 +15,46 @@ pub struct Health {
     pub election_timeout: Duration,
 }
 
-/// One member. Of a member of version 0.3, only `responds` and `round_trip` are known.
+/// The health of one member. For a member of version 0.3, only `responds` and `round_trip` are known.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemberHealth {
     pub id: u64,
-    /// Whether it responded to the last probe, or to a heartbeat since. If it did not, the other fields are the last that were known.
+    /// Whether the member responded to the last probe, or to a heartbeat since. If not, the other fields hold their last known values.
     pub responds: bool,
-    /// None for this member, and for one that has never responded.
+    /// The round-trip time to the member, or `None` for the local member and for one that has never responded.
     pub round_trip: Option<Duration>,
-    /// Committed entries that it has not applied.
+    /// The number of committed entries that the member has not applied.
     pub lag_entries: u64,
-    /// For how long it has lacked an entry that is committed.
+    /// How long the member has been missing a committed entry.
     pub lag: Duration,
-    /// For how long its disk has not finished a sync, once that is more than [`crate::limits::DISK_HUNG_AFTER`].
+    /// How long a sync of the member's disk has been unfinished, once that is more than [`crate::limits::DISK_HUNG_AFTER`].
     pub disk_hung: Option<Duration>,
-    /// Its hash differs from another member's, and no majority shows which of them is wrong.
+    /// Whether the member's hash differs from another member's, and no majority shows which of them is wrong.
     pub hash_mismatch: bool,
-    /// The disk space that it lacks in order to take the leader's state, at least; 0 if it waits for none.
+    /// A lower bound on the disk space that the member lacks to receive the leader's state, or 0 if it is not waiting for space.
     pub missing_bytes: u64,
-    /// Its latest repairs, oldest first.
+    /// The member's latest repairs, oldest first.
     pub repairs: Vec<Repair>,
 }
 
 impl MemberHealth {
-    /// Whether it waits for a repair or is in the middle of one. Meanwhile it neither serves nor votes.
+    /// Returns whether the member is waiting for a repair or being repaired. Meanwhile it neither serves nor votes.
     pub fn is_repairing(&self) -> bool {
         self.repairs
             .iter()
             .any(|repair| repair.finished_unix_seconds.is_none())
     }
 
-    /// The old data of its [diverged](Repair::diverged) repairs, on its machine, until an operator deletes it.
+    /// Returns the paths, on the member's machine, of the old data of its [diverged](Repair::diverged) repairs, until an operator deletes
+    /// it.
     pub fn diverged_data(&self) -> impl Iterator<Item = &Path> {
         let diverged = self.repairs.iter().filter(|repair| repair.diverged);
         diverged.filter_map(|repair| repair.old_data.as_deref())
     }
 }
 
-/// A member found its data wrong and replaced it, or is about to.
+/// A repair, in which a member found its data wrong and replaced it, or is about to replace it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Repair {
@@ -63,7 +64,8 @@ pub struct Repair {
     pub finished_unix_seconds: Option<u64>,
     /// Where the old data is, on that member's machine. None if nothing was moved, or if it has been deleted.
     pub old_data: Option<PathBuf>,
-    /// The old data contradicted the cluster's, so it may hold acknowledged writes that the cluster lacks. The store never deletes it.
+    /// Whether the old data contradicted the cluster's, and so may hold acknowledged writes that the cluster lacks. The store never deletes
+    /// such data.
     #[serde(default)]
     pub diverged: bool,
 }

@@ -1,6 +1,6 @@
-//! Every bound of the store in one place, with its unit.
+//! Every limit of the store in one place, with its unit.
 //!
-//! A queue, cache or request without a limit here is a mistake. Must not know: who enforces them.
+//! A queue, cache or request without a limit here is a mistake. This module must not know who enforces the limits.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use std::time::Duration;
 pub const MAX_REQUEST_BYTES: usize = 3 * 512 * 1024;
 /// Most operations in one branch of a transaction (etcd's `--max-txn-ops` default).
 pub const MAX_TXN_OPS: usize = 128;
-/// Largest response of a transaction, bytes: what its ranges read, together. (etcd sends up to 2 GiB.)
+/// The maximum size of a transaction's response in bytes, counted over all of its ranges. (etcd sends up to 2 GiB.)
 pub const MAX_TXN_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
-/// Most that a transaction that writes may read on the way, bytes: all other writes wait for it.
+/// The maximum number of bytes that a writing transaction may read, because all other writes wait for it.
 pub const MAX_TXN_READ_BYTES: usize = 256 * 1024 * 1024;
-/// Single keys that a transaction may read without anybody looking at how large they are.
+/// The number of single keys that a transaction may read without its response size being measured in advance.
 pub const FEW_READS: usize = 8;
 /// Total size of transaction responses that may wait for their clients, bytes; short ones are not counted.
 pub const TXN_RESPONSES_BYTES: usize = 2 * MAX_TXN_RESPONSE_BYTES;
@@ -21,14 +21,15 @@ pub const MAX_LEASE_TTL_SECONDS: i64 = 9_000_000_000;
 /// Most leases revoked by one proposal when many expire together.
 pub const MAX_EXPIRED_PER_PROPOSAL: usize = 256;
 
-/// Keys that a short range may meet: reading them takes less than handing the request to another thread is worth.
+/// The maximum number of keys that a short range may scan. Reading this many is cheaper than handing the request to another thread.
 pub const SHORT_RANGE_KEYS: usize = 500;
-/// Bytes of keys and values that it may meet.
+/// The maximum size of the keys and values that a short range may scan, in bytes.
 pub const SHORT_RANGE_BYTES: usize = 256 * 1024;
-/// Keys and values of a range's response share blocks of this size, bytes: whoever keeps one keeps no more than that.
+/// The size in bytes of the memory blocks that the keys and values of a range response share. Holding on to one key or value retains no
+/// more than one block.
 pub const RANGE_BLOCK_BYTES: usize = 16 * 1024;
 
-/// Pieces in which a longer range is read for a client, bytes.
+/// The size in bytes of the chunks in which a long range is read for a client.
 pub const LONG_RANGE_PIECE_BYTES: usize = 256 * 1024;
 
 /// Most commands that share one Raft log entry.
@@ -39,52 +40,54 @@ pub const MAX_BYTES_PER_ENTRY: usize = 1024 * 1024;
 pub const MAX_ENTRIES_IN_FLIGHT: usize = 2;
 /// Commands that may be queued for an entry; beyond it callers get `TooManyRequests`.
 pub const MAX_QUEUED_COMMANDS: usize = 20_000;
-/// Bytes of those commands (a single one may be larger).
+/// The maximum total size of the queued commands, in bytes. A single command may be larger.
 pub const MAX_QUEUED_BYTES: usize = 256 * 1024 * 1024;
 
-/// Commands up to which the only voter waits for the rest of those that were answered together.
+/// The batch size up to which a sole voter lingers for the next commands of the clients that were just answered together.
 pub const GATHERED_COMMANDS: usize = 32;
-/// How long it does.
+/// How long a sole voter lingers for more commands before it proposes a batch.
 pub const GATHERING_TIME: Duration = Duration::from_micros(150);
-/// Who has not come back after this comes when it will.
+/// The time after a batch's responses within which its clients must write again for a sole voter to linger for the others.
 pub const GATHERED_WITHIN: Duration = Duration::from_millis(1);
-/// Where they do not come back, it tries only once in this power of two.
+/// The base-2 logarithm of the longest backoff, in batches, between attempts to linger when clients do not write again in time.
 pub const GATHERING_PAUSE_LOG2: u32 = 6;
-/// Commands up to which the only voter writes its log without a change of thread.
+/// The number of commands up to which a sole voter writes its log inline, without a switch to the flusher thread.
 pub const LOG_COMMANDS_FLUSHED_HERE: usize = 256;
-/// Mean time of a sync up to which it does: while a slower disk is at work, its thread goes on with other things.
+/// The mean sync time up to which a sole voter writes its log inline. With a slower disk the flusher writes, so that the member's thread
+/// can do other work.
 pub const LOG_SYNC_FLUSHED_HERE: Duration = Duration::from_millis(2);
-/// Syncs that an election takes: the votes, that of the new leader, and what a disk was at before each.
+/// The number of log syncs that an election takes: those of the votes and of the new leader, and the sync that a disk may be busy with
+/// before each.
 pub const CANDIDACY_SYNCS: u32 = 4;
-/// A candidacy that took longer has failed, however slow the disks.
+/// The time after which a candidacy counts as failed, however slow the disks are.
 pub const LONGEST_CANDIDACY: Duration = Duration::from_secs(5);
 /// Size of one log segment, bytes.
 pub const LOG_SEGMENT_BYTES: u64 = 8 * 1024 * 1024;
-/// Size of one that is needed before a whole one is ready, bytes.
+/// The size in bytes of a short log segment, which is created when a segment is needed before a full-size spare is ready.
 pub const LOG_SHORT_SEGMENT_BYTES: u64 = 1024 * 1024;
-/// Bytes of a segment that are made ready at a time: the log's syncs wait behind them.
+/// The number of bytes of a spare segment that are zero-filled at a time. The log's syncs wait behind each such write.
 pub const LOG_FILL_BYTES: usize = 256 * 1024;
-/// The log's buffer for writes is given back when a large one has made it larger than this, bytes.
+/// The size in bytes above which the log's write buffer is freed after a large write has grown it.
 pub const LOG_BUFFER_BYTES: usize = 2 * 1024 * 1024;
 /// Decoded log entries kept in memory for apply and replication, bytes.
 pub const LOG_CACHE_BYTES: usize = 4 * 1024 * 1024;
 /// Purged segments kept for reuse: enough to last until the next checkpoint, because a new one is first written with zeros.
 pub const LOG_SPARE_SEGMENTS: usize = LOG_SEGMENTS_PER_CHECKPOINT + 1;
-/// Log segments after which the state is flushed and the log before it may go.
+/// The number of log segments after which the state is flushed, so that the log before that checkpoint may be purged.
 pub const LOG_SEGMENTS_PER_CHECKPOINT: usize = 4;
-/// Newest log segments kept behind a checkpoint, so that members that were away catch up from the log.
+/// The number of log segments that are retained before a checkpoint, so that members that were offline can catch up from the log.
 pub const LOG_SEGMENTS_KEPT: u64 = 3;
 
-/// Most learners that stay learners (etcd's `--max-learners` default).
+/// The maximum number of learners that are not promoted automatically (etcd's `--max-learners` default).
 pub const MAX_LEARNERS: usize = 1;
 /// A member that was added as a voter becomes one when it lags by at most this many entries.
 pub const PROMOTION_LAG_ENTRIES: u64 = 1_000;
-/// How long a request may wait for agreement, beside two election timeouts (as etcd).
+/// How long a request may wait for consensus, in addition to two election timeouts, as in etcd.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Batches of each member that the leader remembers having taken.
+/// The number of accepted batches that the leader remembers for each member, to detect duplicates.
 pub const PROPOSALS_REMEMBERED: usize = 256;
-/// Largest message of one who has not said yet who it is, or is no member, bytes.
+/// The maximum size in bytes of a message from a peer that has not identified itself yet, or is not a member.
 pub const PEER_HELLO_BYTES: usize = 64 * 1024;
 /// Largest message between members, bytes.
 pub const PEER_FRAME_BYTES: usize = 64 * 1024 * 1024;
@@ -100,7 +103,7 @@ pub const PEER_CONNECTIONS: usize = 128;
 pub const PEER_HANDSHAKES: usize = 16;
 /// Appends that may be in progress to one member.
 pub const PEER_APPENDS: usize = 64;
-/// How long the commit notice to a follower for which nobody waits may be delayed: the next entries usually carry it.
+/// How long a commit notification to a follower may be delayed if no client is waiting for it. The next entries usually carry it.
 pub const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(1);
 /// An append carries entries up to this size (and at least one), bytes.
 pub const PEER_APPEND_BYTES: usize = 1024 * 1024;
@@ -111,16 +114,17 @@ pub const WATCH_RING_BYTES: usize = 4 * 1024 * 1024;
 pub const WATCH_RING_REVISIONS: usize = 16_384;
 /// Revisions that may wait in one watcher's queue before it falls back to reading history.
 pub const WATCH_QUEUE_REVISIONS: usize = 1_024;
-/// Bytes of the events in it, previous states included, before it does (a single revision may be larger).
+/// The size in bytes of the events in a watcher's queue, including previous states, at which it falls back to reading history. A single
+/// revision may be larger.
 pub const WATCH_QUEUE_BYTES: usize = 4 * 1024 * 1024;
 /// Most revisions in one batch handed to a watcher.
 pub const WATCH_BATCH_REVISIONS: usize = 1_000;
-/// A batch ends after the revision with which it passes this size, bytes.
+/// The size in bytes at which a batch for a watcher ends, after the revision that exceeds it.
 pub const WATCH_BATCH_BYTES: usize = 1024 * 1024;
 
-/// So many watchers of the same change are a crowd: telling them takes longer than making the change.
+/// The number of watchers of one change from which notifying them takes longer than making the change, so that notifications are batched.
 pub const WATCH_CROWD: usize = 16;
-/// Changes that a crowd is to be notified of are gathered for so long: else nothing but telling it would be done.
+/// How long changes with many watchers are batched before the watchers are notified. Otherwise notifying them would take all the time.
 pub const WATCH_CROWD_PAUSE: Duration = Duration::from_millis(1);
 
 /// Revisions cleaned up by one background compaction step.
@@ -128,41 +132,42 @@ pub const COMPACTION_STEP_REVISIONS: usize = 1_000;
 
 /// Rows cached because they were written or read recently, bytes: keys and values of live keys, and their slots.
 pub const KNOWN_ROWS_BYTES: usize = 8 * 1024 * 1024;
-/// Largest row that is kept, bytes.
+/// The size of the largest row that the row cache keeps, in bytes.
 pub const KNOWN_ROW_BYTES: usize = 64 * 1024;
-/// Ranges remembered because they were asked for and not known; 4 bytes each.
+/// The number of missed ranges that the row cache remembers, at 4 bytes each.
 pub const ASKED_RANGES: usize = 4096;
 
 /// Memory for cached RocksDB blocks, bytes.
 pub const BLOCK_CACHE_BYTES: usize = 12 * 1024 * 1024;
-/// Bytes of a new RocksDB file after which what is written is handed to the disk.
+/// The number of bytes written to a new RocksDB file after which they are handed to the disk.
 pub const FILE_SYNC_BYTES: u64 = 512 * 1024;
-/// A RocksDB file is merged at once when, among so many rows in a row, …
+/// The size of the window of consecutive rows in which tombstones are counted. A RocksDB file is compacted at once if a window has
+/// [`TOMBSTONES_IN_WINDOW`] of them.
 pub const TOMBSTONE_WINDOW_ROWS: usize = 128;
-/// … so many are removals, …
+/// The number of tombstones within [`TOMBSTONE_WINDOW_ROWS`] consecutive rows at which a RocksDB file is compacted at once.
 pub const TOMBSTONES_IN_WINDOW: usize = 64;
-/// … or this share of all its rows is.
+/// The share of tombstones among all rows of a RocksDB file at which the file is compacted at once.
 pub const TOMBSTONE_SHARE: f64 = 0.5;
 /// Values of at least this size are stored in blob files, bytes.
 pub(crate) const BLOB_BYTES: u64 = 32 * 1024;
 /// Blob files are rewritten once their garbage exceeds their live values by this much, bytes.
 pub(crate) const BLOB_GARBAGE_BYTES: u64 = 16 * 1024 * 1024;
-/// What compactions have removed is flushed once it amounts to this much, bytes.
+/// The amount of data removed by compactions at which the removals are flushed, in bytes.
 pub(crate) const REMOVED_BYTES_PER_FLUSH: usize = 1024 * 1024;
 /// A compaction that removes this many changes is flushed whatever their size.
 pub(crate) const REMOVED_ROWS_PER_FLUSH: usize = 128;
 /// RocksDB write buffer per column family, bytes.
 pub const WRITE_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 
-/// A block of a snapshot ends after the row with which it passes this size, bytes.
+/// The size in bytes at which a snapshot block ends, after the row that exceeds it.
 pub const SNAPSHOT_BLOCK_BYTES: usize = 128 * 1024;
 /// Blocks of a snapshot that are read ahead of its receiver.
 pub const SNAPSHOT_BLOCKS_AHEAD: usize = 4;
-/// Time for which a snapshot that a member takes in keeps the log behind it from being purged.
+/// How long a snapshot that a member is receiving keeps the log entries after it from being purged.
 pub const SNAPSHOT_HOLDS_LOG: Duration = Duration::from_secs(600);
-/// Rows written at once when a database is built from a snapshot, bytes.
+/// The size in bytes of the batches of rows in which a database is built from a snapshot.
 pub const BULK_BATCH_BYTES: usize = 1024 * 1024;
-/// Read ahead by a scan over a whole column family, bytes.
+/// The readahead size of a scan over a whole column family, in bytes.
 pub const SCAN_READAHEAD_BYTES: usize = 512 * 1024;
 
 /// Default quota of the state, bytes (etcd's `--quota-backend-bytes` default: 2 GiB).
@@ -171,15 +176,15 @@ pub const QUOTA_BACKEND_BYTES: u64 = 2 * 1024 * 1024 * 1024;
 pub const QUOTA_MEASURE_BYTES: u64 = 4 * 1024 * 1024;
 /// Free space below which a disk is low, bytes: enough for the log and for flushes in progress.
 pub const DISK_RESERVE_BYTES: u64 = 64 * 1024 * 1024;
-/// Free inodes below which it is low.
+/// The number of free inodes below which a disk is low.
 pub const DISK_RESERVE_INODES: u64 = 256;
 /// Space that is held for a full disk, bytes: for starts, and for the writes that free it.
 pub const BALLAST_BYTES: u64 = 48 * 1024 * 1024;
-/// Inodes that are held for it.
+/// The number of inodes that are held in reserve for a full disk.
 pub const BALLAST_INODES: u64 = 192;
-/// How long a member's notice about its disk stays valid, and its response to another's.
+/// How long a member's notice about its disk, or its response to another member's notice, stays valid.
 pub const DISK_NOTICE_HOLDS: Duration = Duration::from_secs(5);
-/// Time between two looks at the disk's free space.
+/// The interval between measurements of the disk's free space.
 pub const DISK_LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time between two automatic compactions by number of revisions (as etcd).
@@ -191,7 +196,7 @@ pub const HEARTBEAT: Duration = Duration::from_millis(100);
 pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(1000);
 /// The longest round trip between members that is supported.
 pub const MAX_ROUND_TRIP: Duration = Duration::from_millis(600);
-/// Round trips in an election timeout: TCP can send a lost heartbeat again twice before an election begins.
+/// The number of round trips in an election timeout. It lets TCP retransmit a lost heartbeat twice before an election begins.
 pub const ROUND_TRIPS_PER_ELECTION_TIMEOUT: u32 = 6;
 /// The round trip is the least of this many measurements, so that a busy process does not look distant.
 pub const ROUND_TRIP_SAMPLES: usize = 3;
@@ -209,11 +214,11 @@ pub const HASH_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 pub const HASH_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a start waits for the first comparison of hashes.
 pub const HASH_CHECK_AT_START: Duration = Duration::from_secs(20);
-/// Repairs that are remembered.
+/// The number of past repairs that are remembered.
 pub const REPAIRS_KEPT: usize = 8;
-/// Repairs whose old data is kept.
+/// The number of past repairs whose old data is kept.
 pub const OLD_DATA_KEPT: usize = 3;
-/// Linearizable reads that may wait for a round; further ones wait to be let in.
+/// The maximum number of linearizable reads that are queued for a read-index round. Further reads wait to enter the queue.
 pub const MAX_QUEUED_READS: usize = 16_384;
 
 /// The name of [`MAX_TXN_RESPONSE_BYTES`] in 0.2.

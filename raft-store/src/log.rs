@@ -1,7 +1,8 @@
-//! The Raft log on disk: append-only segments, one flusher thread, one `fdatasync` for all that waits (group commit).
+//! The Raft log on disk: append-only segments, one flusher thread, and one `fdatasync` for all pending writes (group commit).
 //!
-//! `record` is the format, `segment` the files, `spare` makes them ready, `appender` writes to the last one, `recover` is what
-//! a start finds, `flusher` the only writer, `storage` the face towards openraft. Must not know what the entries mean.
+//! `record` is the format, `segment` manages the files, `spare` preallocates them, `appender` writes to the last one, `recover` reads the
+//! log at a start, `flusher` is the only writer, and `storage` is the interface to openraft. This module must not know what the entries
+//! mean.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/wal`.
 

@@ -1,8 +1,8 @@
-//! Metrics of one store, for whoever serves `/metrics`: etcd's names where the meaning is etcd's, `xebec_store_…` where etcd
-//! has nothing of the kind. `docs/datastore/metrics.md` says what each means.
+//! The metrics of one store, for whoever serves `/metrics`. They have etcd's names where the meaning is etcd's, and `xebec_store_…` where
+//! etcd has no equivalent. `docs/datastore/metrics.md` says what each means.
 //!
-//! What changes with every command is counted where it happens, once per batch where that will do; what can be looked up is
-//! looked up when the metrics are read ([`crate::Store::metrics`]).
+//! Values that change with every command are counted where they change, once per batch where that is enough. Values that can be looked up
+//! are collected when the metrics are read ([`crate::Store::metrics`]).
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/metrics.go`.
 
@@ -18,14 +18,14 @@ use prometheus_client::registry::{Metric, Registry, Unit};
 use crate::ResponseOp;
 use crate::command::Outcome;
 
-/// Another member that bytes go to.
+/// The metric label for the member that bytes are sent to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 #[allow(non_snake_case)]
 pub struct ToMember {
     pub To: String,
 }
 
-/// Another member that bytes come from.
+/// The metric label for the member that bytes are received from.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 #[allow(non_snake_case)]
 pub struct FromMember {
@@ -55,7 +55,7 @@ pub struct Metrics {
     pub watchers: Gauge,
     /// Watchers that read history because they are behind.
     pub slow_watchers: Gauge,
-    /// Revisions by which the slowest is.
+    /// The number of revisions by which the slowest watcher lags.
     pub watch_lag: Gauge,
     /// Events that wait for watchers to take them.
     pub pending_events: Gauge,
@@ -115,7 +115,7 @@ impl Default for Metrics {
     }
 }
 
-/// One other member's metrics; by default those of nobody.
+/// The metrics of the connections to one other member. The default value belongs to no member.
 #[derive(Clone, Debug)]
 pub struct PeerMetrics {
     pub sent: Counter,
@@ -134,7 +134,7 @@ impl Default for PeerMetrics {
 }
 
 impl Metrics {
-    /// Those of a member, by its id.
+    /// Returns the metrics for the member with the given id.
     pub fn of_peer(&self, member: u64) -> PeerMetrics {
         let (to, from) = (format!("{member:x}"), format!("{member:x}"));
         PeerMetrics {
@@ -150,12 +150,12 @@ impl Metrics {
         }
     }
 
-    /// A command of a batch was answered this long after it came.
+    /// Records the latency of a command in a batch, from its arrival to its response.
     pub fn note_command(&self, took: Duration) {
         self.command_seconds.observe(took.as_secs_f64());
     }
 
-    /// Counts what applied commands did, as etcd does on every member.
+    /// Counts the operations of applied commands, as etcd does on every member.
     pub fn note_outcomes<'a, E: 'a>(&self, outcomes: impl Iterator<Item = &'a Result<Outcome, E>>) {
         let mut sum = Operations::default();
         for outcome in outcomes.flatten() {
@@ -176,7 +176,7 @@ impl Metrics {
         sum.count_in(self);
     }
 
-    /// Counts what a transaction read that was answered without a command.
+    /// Counts the reads of a read-only transaction, which was answered without a replicated command.
     pub fn note_read_only(&self, responses: &[ResponseOp]) {
         let mut sum = Operations::default();
         sum.add(responses);
@@ -185,7 +185,7 @@ impl Metrics {
     }
 }
 
-/// Operations by kind.
+/// Counts of operations by kind.
 #[derive(Default)]
 struct Operations {
     puts: u64,
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn members_have_metrics_of_their_own() {
+    fn each_peer_has_its_own_metrics() {
         let metrics = Metrics::default();
         metrics.of_peer(0xab).sent.inc_by(7);
         metrics.of_peer(0xab).sent.inc_by(1);

@@ -27,22 +27,22 @@ pub mod validate;
 use crate::Error;
 use engine::EngineError;
 
-/// Which revisions a view holds.
+/// The range of revisions that a view holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RevisionBounds {
     /// The newest revision.
     pub revision: i64,
-    /// The floor; 0 if nothing was compacted.
+    /// The compaction floor, or 0 if nothing has been compacted.
     pub compacted: i64,
 }
 
-/// Why the core did not do what it was asked.
+/// The reason why the MVCC core did not execute a request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// Deterministic: the response of every member.
+    /// The request was rejected deterministically: every member gives the same response.
     #[error(transparent)]
     Refused(#[from] Error),
-    /// This machine's: applying must stop.
+    /// This machine's storage engine failed, so applying must stop.
     #[error(transparent)]
     Engine(#[from] EngineError),
 }

@@ -1,9 +1,9 @@
-//! Calls between members: framed messages over two lasting connections per direction and pair, one of them for entries.
+//! Calls between members: framed messages over two long-lived connections per direction and pair, one of them for entries.
 //!
-//! `net` makes streams of bytes (TCP, TLS, or a simulator's), `frame` cuts them into checked frames, `connection` and
-//! `link` are the calling side, `server` the called one, `message` what is said. Every connection begins with a
-//! handshake that names protocol, cluster, caller and called; whoever it does not fit is refused. Must not know
-//! what a call means.
+//! `net` provides byte streams (TCP, TLS, or a simulator's), `frame` splits them into checksummed frames, `connection` and `link` are the
+//! client side, `server` is the server side, and `message` encodes the content. Every connection begins with a handshake that names the
+//! protocol, the cluster, the caller and the callee, and a caller that does not match is rejected. This module must not know what a call
+//! means.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp`.
 

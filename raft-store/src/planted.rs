@@ -1,11 +1,11 @@
 //! Bugs that are planted on purpose, to show that the checkers of `chaos` and the simulation find them. Without the feature `planted-bugs`
-//! there are none, and asking costs nothing.
+//! there are none, and checking for them costs nothing.
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Bug {
     /// A put is answered when it is proposed.
     AcknowledgeBeforeCommit,
-    /// A linearizable read is answered from whatever this member has.
+    /// A linearizable read is answered from this member's local state, however stale.
     StaleRead,
     /// Some events reach no watcher.
     DropWatchEvent,
@@ -15,7 +15,7 @@ pub enum Bug {
     KeepDiverged,
     /// A copy of a member takes the place of the original, which still responds.
     AdmitClone,
-    /// A missing log is taken for an empty one.
+    /// A missing log is treated as an empty log.
     TrustMissingLog,
     /// The leader does not notice that a follower has lost entries.
     IgnoreReversion,
@@ -23,21 +23,21 @@ pub enum Bug {
     DropLateHeartbeat,
     /// A member votes in the middle of its repair.
     VoteDuringRepair,
-    /// A member without log and state is taken for a new one.
+    /// A member without log and state is treated as a new member.
     TrustEmptiedMember,
     /// Old data that contradicts the cluster's raises no alarm.
     ForgetLostWrites,
     /// A state is opened for writing though it cannot be read.
     WriteUnverified,
-    /// A member that went back in time is stopped for a repair, whether or not anybody can give one.
+    /// A member whose data was rolled back is stopped for a repair, whether or not any member can repair it.
     StopReverted,
-    /// A member with a bad block ends for a repair though the others have no majority.
+    /// A member with a bad block stops for a repair, although the other members have no majority.
     CountAbsentVoters,
     /// Plain Raft, as the simulation's baseline: nobody is verified or repaired. As in etcd, a member without its log does not run.
     NoDefences,
 }
 
-/// Whether `XEBEC_PLANTED_BUG` names this one.
+/// Returns whether the variable `XEBEC_PLANTED_BUG` names `bug`.
 #[cfg(feature = "planted-bugs")]
 pub fn planted(bug: Bug) -> bool {
     use std::sync::OnceLock;

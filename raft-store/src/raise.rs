@@ -2,7 +2,7 @@
 
 use tokio::sync::watch::Sender;
 
-/// Raises what is watched to `value`, unless it is there already.
+/// Raises the watched value to `value`, unless it is already at least that high.
 pub fn raise<T: Ord>(watched: &Sender<T>, value: T) {
     watched.send_if_modified(|newest| {
         let newer = *newest < value;

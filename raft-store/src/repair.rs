@@ -1,6 +1,6 @@
-//! The files of a repair (ADR 0095): the marker of an unfinished one, the old data, and the list of past repairs.
+//! The files of a repair (ADR 0095): the marker of an unfinished repair, the old data, and the list of past repairs.
 //!
-//! A start that finds the marker begins the repair again, so no step has to survive a crash half done.
+//! A start that finds the marker begins the repair again, so no step needs to be resumable after a crash.
 
 mod dispute;
 mod inspect;
@@ -29,7 +29,7 @@ pub use inspect::{Inspection, inspect};
 pub use waiting::{Contact, await_leader};
 
 const HISTORY: &str = "repairs.json";
-/// The extension of the empty file that marks the old data of its name as diverged.
+/// The extension of the empty marker file that flags the old data of the same name as diverged.
 const DIVERGED: &str = "diverged";
 
 static RESTART_WANTED: AtomicBool = AtomicBool::new(false);
@@ -43,15 +43,16 @@ pub fn restart_wanted() -> bool {
 /// What `repair.json` says is wrong with a member's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Defect {
-    /// A part cannot be read. Checksums keep it from being served, so a member that nobody can repair may try to go on.
+    /// Part of the data cannot be read. Checksums keep that part from being served, so a member that nobody can repair may try to keep
+    /// running.
     Unreadable,
-    /// It can be read, and is not the cluster's.
+    /// The data can be read, but differs from the cluster's.
     Wrong,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Marker {
-    /// A reset gives the directory to another member, and voids the marker.
+    /// The id of the member that the marker applies to. A reset gives the directory to another member, which invalidates the marker.
     member: u64,
     number: u64,
     defect: Defect,
@@ -72,7 +73,8 @@ fn read_marker(data_dir: &DataDir) -> io::Result<Option<Marker>> {
     }
 }
 
-/// Raises the alarm for all old data that is marked as diverged. The list may be lost, or version 0.4 may have rewritten it.
+/// Flags in `repairs` all old data that has a diverged marker file, which raises the alarm for it. The list of repairs may have been lost,
+/// or rewritten by version 0.4.
 fn restore_alarms(directory: &Path, pending: Option<&Path>, repairs: &mut Vec<Repair>) {
     // The folder may be the file system's own, which only root can read.
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
@@ -148,12 +150,13 @@ impl Repairs {
         self.marker.lock().is_some()
     }
 
-    /// Changes whenever the data is replaced. What others remember of the data holds only under the same number.
+    /// Returns the repair number, which changes whenever the data is replaced. What other members remember about the data is valid only for
+    /// the same number.
     pub fn number(&self) -> u64 {
         self.history.lock().number
     }
 
-    /// Oldest first, the unfinished one included.
+    /// Returns the repairs, oldest first, including an unfinished one.
     pub fn list(&self) -> Vec<Repair> {
         let mut repairs = self.history.lock().repairs.clone();
         repairs.extend(
@@ -165,8 +168,8 @@ impl Repairs {
         repairs
     }
 
-    /// Notes in memory that a repair is needed. That is enough for what every start finds again, and an operator who puts missing
-    /// files back needs no repair.
+    /// Records in memory only that a repair is needed. That is enough for a defect that every start detects again, and an operator who
+    /// restores missing files then needs no repair.
     pub fn note(&self, defect: Defect, cause: &str) {
         let mut number = self.number() + 1;
         while self.old_data(number).exists() {
@@ -180,7 +183,7 @@ impl Repairs {
         });
     }
 
-    /// Has the next start repair the member.
+    /// Makes the next start repair the member.
     pub fn require(&self, defect: Defect, cause: &str) {
         self.note(defect, cause);
         match self.save_marker() {
@@ -191,7 +194,7 @@ impl Repairs {
         }
     }
 
-    /// Moves log and state aside, and begins an empty log that follows the leader that gave the order. Neither may be open.
+    /// Moves the log and the state aside, and creates an empty log that follows the leader that ordered the repair. Neither may be open.
     pub fn move_aside(&self, order: RepairOrder) -> Result<(), OpenError> {
         let aside = {
             let mut marker = self.marker.lock();
@@ -257,7 +260,7 @@ impl Repairs {
             .try_for_each(|directory| File::open(directory)?.sync_all())
     }
 
-    /// Ends the repair: the member has everything durably that it may once have acknowledged.
+    /// Finishes the repair, once the member durably has everything that it may ever have acknowledged.
     pub fn finish(&self) -> io::Result<()> {
         let marker = self.marker.lock().clone().expect("a repair is pending");
         self.history.lock().number = marker.number;
@@ -305,7 +308,7 @@ impl Repairs {
         Ok(())
     }
 
-    /// Stops listing old data that an operator has deleted. Blocks.
+    /// Stops listing old data that an operator has deleted. This call blocks.
     pub fn forget_deleted(&self) {
         let listed = self.list().into_iter().filter_map(|repair| repair.old_data);
         let deleted: Vec<PathBuf> = listed.filter(|path| !path.exists()).collect();
@@ -314,14 +317,14 @@ impl Repairs {
         }
     }
 
-    /// A member that loses its state then knows that there are others, and waits for them. Blocks.
+    /// Records on disk that the cluster has other members, so that a member that loses its state waits for them. This call blocks.
     pub fn note_other_members(&self) {
         if let Err(error) = self.data_dir.mark_joined() {
             tracing::debug!(%error, "failed to record that the cluster has other members; retrying");
         }
     }
 
-    /// Writes a deleted identity back, and reports a deleted state. Blocks.
+    /// Rewrites a deleted identity file, and reports a deleted state as damage. This call blocks.
     pub fn check_directory(&self) -> Option<Damage> {
         const CAUSE: &str = "store.json was deleted, and was written back";
         let (state, is_deleted) = (self.data_dir.state(), self.data_dir.state_is_deleted());
@@ -335,7 +338,7 @@ impl Repairs {
         is_deleted.then(|| Damage::State(format!("{} was deleted", state.display())))
     }
 
-    /// Removes the marker.
+    /// Removes the marker file of the unfinished repair.
     pub fn clear(&self) -> io::Result<()> {
         match fs::remove_file(self.data_dir.path().join(REPAIR)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -1,14 +1,14 @@
-//! How large a write request is as etcd counts it: the length of the message that etcd would put into its log for it.
+//! The size of a write request as etcd counts it: the length of the message that etcd would put into its log.
 //!
-//! To the byte, because `--max-request-bytes` decides by it what a client is refused. Must not know the limit.
+//! The size is exact to the byte, because `--max-request-bytes` rejects requests by it. This module must not know the limit.
 
 use crate::command::Command;
 use crate::*;
 
-/// etcd's own part of that message: a header with the request's number, which takes ten bytes where it is large.
+/// The size of the header that etcd adds to a logged request. It holds the request's id, which takes ten bytes when it is large.
 const HEADER: usize = 2 + 1 + 1 + 10;
 
-/// Bytes of a request. Those that cannot be large count nothing.
+/// Returns the size of a request in bytes, as etcd counts it. Commands that cannot be large count as 0.
 pub fn request_size(command: &Command) -> usize {
     let request = match command {
         Command::Put(request) => put(request),
@@ -25,13 +25,13 @@ pub fn request_size(command: &Command) -> usize {
     HEADER + delimited(request)
 }
 
-/// A number in protobuf's variable length.
+/// Returns the size of `number` as a protobuf varint.
 fn varint(number: u64) -> usize {
     let bits = u64::BITS - (number | 1).leading_zeros();
     bits.div_ceil(7) as usize
 }
 
-/// A field of so many bytes, with its tag and length.
+/// Returns the size of a length-delimited protobuf field with `bytes` of content, including its tag and length.
 fn delimited(bytes: usize) -> usize {
     1 + varint(bytes as u64) + bytes
 }
@@ -134,7 +134,7 @@ mod tests {
 
     use super::*;
 
-    /// The entry holds the request in a field of its own.
+    /// Asserts that the size of `command` is that of a log entry that holds `message` in a field of its own.
     fn check(command: &Command, message: &impl Message) {
         let expect = HEADER + delimited(message.encoded_len());
         assert_eq!(request_size(command), expect, "{command:?}");
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_count_what_their_messages_take() {
+    fn request_size_matches_the_encoded_protobuf_message() {
         for value in [0, 1, 100, 130, 20_000, 3_000_000] {
             let (ours, theirs) = puts(value);
             check(&Command::Put(ours), &theirs);
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn transactions_count_with_all_that_is_in_them() {
+    fn transaction_size_includes_all_of_its_contents() {
         use pb::request_op::Request;
         let (put, their_put) = puts(500);
         let (range, their_range) = ranges();

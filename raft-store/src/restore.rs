@@ -1,7 +1,7 @@
 //! Offline restore: creates a new cluster from a snapshot file, or from one surviving member's data (`--force-new-cluster`).
 //!
-//! Cluster and members get new ids, so that no member of the old cluster can join or be joined. Everything is built
-//! aside and put in place by one rename: a crash leaves what was there before, or all of the new.
+//! The cluster and its members get new ids, so that no member of the old cluster can join or be joined. Everything is built in a separate
+//! directory and moved into place by one rename, so a crash leaves either the old data or all of the new.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/bootstrap.go`.
 
@@ -69,25 +69,25 @@ impl From<EngineError> for RestoreError {
     }
 }
 
-/// What [`restore`] makes of a snapshot; named as the flags of `etcdutl snapshot restore`.
+/// The options of [`restore`], named after the flags of `etcdutl snapshot restore`.
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
-    /// Must be absent or empty.
+    /// The data directory to create, which must be absent or empty.
     pub data_dir: PathBuf,
     pub name: String,
     /// Name → peer URLs of every member of the new cluster. Each restores the same snapshot with the same values.
     pub initial_cluster: BTreeMap<String, Vec<String>>,
     pub initial_cluster_token: String,
     pub initial_advertise_peer_urls: Vec<String>,
-    /// The checksum at the end of the file may be absent or wrong.
+    /// Whether to accept a file whose final checksum is absent or wrong.
     pub skip_hash_check: bool,
-    /// Added to the revision, so that no client has seen a newer one.
+    /// The amount that is added to the revision, so that no client has seen a newer one.
     pub bump_revision: i64,
     /// Make the history unreadable, so that every watcher and cache starts over.
     pub mark_compacted: bool,
 }
 
-/// Reads a snapshot file through, checks it, and says what is in it.
+/// Reads and verifies a whole snapshot file, and returns a summary of its content.
 pub fn snapshot_status(path: &Path) -> Result<SnapshotStatus, SnapshotError> {
     let summary = snapshot::verify(path, false)?;
     Ok(SnapshotStatus {
@@ -109,8 +109,8 @@ pub fn restore(path: &Path, options: &RestoreOptions) -> Result<(), RestoreError
     })
 }
 
-/// As [`restore`], with the state at the later `revision`: `fill` loads at least the last change of each key that has changed since
-/// the snapshot. All history before that revision is compacted.
+/// Restores a snapshot like [`restore`], and advances the state to the later `revision`. `fill` must load at least the last change of each
+/// key that has changed since the snapshot. All history before that revision is compacted.
 pub fn restore_and_advance(
     path: &Path,
     options: &RestoreOptions,
@@ -129,7 +129,7 @@ pub fn restore_and_advance(
     })
 }
 
-/// Has `build` make the data directory under another name, and renames it.
+/// Lets `build` create the data directory under a temporary name, and then renames it.
 fn build_aside<E: From<RestoreError>>(
     options: &RestoreOptions,
     build: impl FnOnce(&Path) -> Result<(), E>,
@@ -189,7 +189,8 @@ fn check_members(options: &RestoreOptions) -> Result<(), RestoreError> {
     Ok(())
 }
 
-/// The ids of the new cluster: the same for all who restore the same file with the same flags, and no others.
+/// The ids of the new cluster and its members. They are the same for all members that restore the same file with the same flags, and differ
+/// otherwise.
 struct NewIds {
     cluster: u64,
     members: BTreeMap<String, u64>,
@@ -251,7 +252,7 @@ fn build(
     loader.finish(writes, applied, options, ids)
 }
 
-/// Makes a state that is loaded that of a member of the new cluster.
+/// Writes the new cluster's members and revision into the restored state, and creates this member's log.
 fn found(
     engine: &Engine,
     mut writes: WriteSet,

@@ -1,7 +1,7 @@
-//! State snapshots: a member's whole state as one stream or file, for members that lag and for backups.
+//! State snapshots: a member's whole state as one stream or file, for lagging members and for backups.
 //!
-//! `format` is the encoding, `source` makes the stream from a consistent view, `file` reads and verifies, `receive`
-//! takes chunks in, `load` builds a state directory. Must not know who carries the bytes.
+//! `format` is the encoding, `source` produces the stream from a consistent view, `file` reads and verifies a file, `receive` receives
+//! chunks, and `load` builds a state directory. This module must not know how the bytes are transported.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/snap`.
 

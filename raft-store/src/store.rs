@@ -1,6 +1,6 @@
-//! The store's handle: checks a request, then reads the view or proposes a command.
+//! The store's handle, which validates a request and then reads the view or proposes a command.
 //!
-//! Here the parts meet (`open`); rules of the data model are in `mvcc`, of agreement in `raft`.
+//! The store's components are assembled here (`open`). The rules of the data model are in `mvcc`, and those of consensus in `raft`.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/v3_server.go`.
 
@@ -63,13 +63,13 @@ use response_budget::ResponseBudget;
 pub use response_budget::ResponsePermit;
 use to_leader::ToLeader;
 
-/// One member of the store. Cheap to clone; the last clone that goes away stops it.
+/// One member of the store. It is cheap to clone, and stops when the last clone is dropped.
 #[derive(Clone)]
 pub struct Store {
     inner: Arc<Inner>,
-    /// A low disk does not refuse the writes of this handle.
+    /// Whether this handle's writes are accepted even when the disk is low.
     uses_reserve: bool,
-    /// By so much the requests of this handle may exceed the configured limit.
+    /// The number of bytes by which this handle's requests may exceed the configured size limit.
     extra_request_bytes: usize,
     /// The version of the auth rows that has authorized the requests of this handle.
     auth_version: u64,
@@ -78,7 +78,7 @@ pub struct Store {
 struct Inner {
     node: Node,
     view: Arc<ArcSwap<Applied>>,
-    /// Those of the view that are known.
+    /// The row cache of the view.
     rows: Arc<Mutex<Rows>>,
     proposals: Arc<Proposals>,
     read_index: ReadIndex,
@@ -145,7 +145,7 @@ impl Store {
         self.range_serializable(&request)
     }
 
-    /// Reads keys from this member's state as it is, on the calling thread.
+    /// Reads keys from this member's local state, which may be stale, on the calling thread.
     pub fn range_serializable(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
         validate::range(request)?;
         self.check_whole()?;
@@ -157,7 +157,8 @@ impl Store {
         }
     }
 
-    /// As [`Store::range`], but none if it may take long: the caller then reads where that holds up nobody.
+    /// Reads keys like [`Store::range`], but returns `None` if that may take long. The caller should then read on a thread where it blocks
+    /// nothing else.
     pub async fn short_range(
         &self,
         request: &RangeRequest,
@@ -186,7 +187,7 @@ impl Store {
         ))
     }
 
-    /// The response, if all rows that it needs are known; and the view that it is of.
+    /// Returns the current view, and the response to the request if all rows that it needs are in the row cache.
     fn known_range(
         &self,
         request: &RangeRequest,
@@ -199,12 +200,13 @@ impl Store {
         Ok((view, known))
     }
 
-    /// Runs a transaction. One that cannot write is answered as a read.
+    /// Runs a transaction. A transaction without writes is executed as a read.
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
         self.txn_with_permit(request).await.map(|(reply, _)| reply)
     }
 
-    /// As [`Store::txn`], with the permit that its response holds: long responses of many clients wait for each other.
+    /// Runs a transaction like [`Store::txn`], and also returns the memory permit that its response holds. Large responses of many clients
+    /// wait for each other's permits.
     pub async fn txn_with_permit(
         &self,
         request: TxnRequest,
@@ -241,7 +243,7 @@ impl Store {
         self.txn_with_permit(request).await
     }
 
-    /// Refuses a transaction whose response would be too large, and waits for a permit for one that is long.
+    /// Rejects a transaction whose response would be too large, and waits for a memory permit if the response is large.
     async fn acquire_permit(&self, request: &TxnRequest) -> Result<ResponsePermit, Error> {
         let bytes = {
             let view = self.inner.view.load();
@@ -282,7 +284,7 @@ impl Store {
         }
     }
 
-    /// Forgets history before `revision`; with `physical` waits until its rows are removed.
+    /// Compacts the history before `revision`. With `physical`, it waits until the rows are removed.
     pub async fn compact(&self, revision: i64, physical: bool) -> Result<CompactResponse, Error> {
         let response = match self.propose(Command::Compact { revision }).await? {
             Outcome::Compact(response) => response,
@@ -300,7 +302,8 @@ impl Store {
         reached.map(drop).map_err(|_| Error::Stopped)
     }
 
-    /// The same member, for a write to which its host has added `bytes` that are not to count against `max_request_bytes`.
+    /// Returns a handle to the same member for a write to which the host program has added `bytes` that must not count against
+    /// `max_request_bytes`.
     pub fn with_extra_request_bytes(&self, bytes: usize) -> Store {
         Store {
             extra_request_bytes: bytes,
@@ -330,7 +333,7 @@ impl Store {
         self.inner.view.load().horizon.revision
     }
 
-    /// The floor of history: reads below it fail, 0 if nothing was compacted.
+    /// Returns the compaction revision, below which reads fail, or 0 if nothing has been compacted.
     pub fn compacted_revision(&self) -> i64 {
         self.inner.view.load().horizon.compacted
     }
@@ -340,12 +343,12 @@ impl Store {
         self.inner.hub.dispatched()
     }
 
-    /// Whether this member is one, and has no vote: it serves next to nothing.
+    /// Returns whether this member is a learner, which has no vote and serves almost no requests.
     pub fn is_learner(&self) -> bool {
         self.inner.node.peers.is_learner()
     }
 
-    /// Commands of callers of this member that are not decided yet.
+    /// Returns the number of commands from this member's callers whose outcome is not decided yet.
     pub fn proposals_pending(&self) -> usize {
         self.inner.proposals.pending()
     }
@@ -355,12 +358,12 @@ impl Store {
         self.inner.leadership.clone()
     }
 
-    /// Who leads now.
+    /// Returns the current leadership, as this member sees it.
     pub fn leader(&self) -> Leadership {
         *self.inner.leadership.borrow()
     }
 
-    /// Starts watching. A start before the floor fails with `Compacted`.
+    /// Starts a watch. A start revision that has been compacted fails with `Compacted`.
     pub fn watch(&self, mut request: WatchRequest) -> Result<Watcher, Error> {
         if request.range.key.is_empty() {
             // As etcd: an empty key means the smallest.
@@ -387,7 +390,7 @@ impl Store {
         crate::raft::hash_kv(self.inner.view.load_full(), revision).await
     }
 
-    /// This member's whole state as it is now, as one stream. The store goes on meanwhile.
+    /// Returns a snapshot of this member's whole current state as one stream. The store keeps serving meanwhile.
     pub async fn snapshot(&self) -> Result<SnapshotStream, Error> {
         let failed = |error: EngineError| Error::Storage(error.to_string());
         let (identity, view) = (self.inner.data_dir.identity, self.inner.view.load_full());
@@ -442,20 +445,20 @@ impl Store {
         metrics
     }
 
-    /// Returns once others know this member: it has found its cluster, and the cluster a leader.
+    /// Waits until the other members know this member: it has found its cluster, and the cluster has a leader.
     pub async fn ready(&self) -> Result<(), Error> {
         let mut published = self.inner.node.published.clone();
         let published = published.wait_for(|published| *published).await;
         published.map(drop).map_err(|_| Error::Stopped)
     }
 
-    /// The runtime of the member's own thread. Work there must be short: heartbeats wait for it. What it asks of the store
-    /// changes no thread.
+    /// Returns the runtime of the member's own thread. Work on it must be short, because it delays heartbeats. Store calls made from it
+    /// need no thread switch.
     pub fn runtime(&self) -> tokio::runtime::Handle {
         self.inner.node.runtime.clone()
     }
 
-    /// Returns when the member cannot go on, and why: it was removed from the cluster, is a copy of another, or
+    /// Waits until the member cannot continue, and returns the reason: it was removed from the cluster, is a copy of another member, or
     /// [needs a repair](Self::needs_repair).
     pub async fn ended(&self) -> String {
         let mut ended = self.inner.node.ended.clone();
@@ -468,7 +471,7 @@ impl Store {
         }
     }
 
-    /// Stops the member and waits until its thread has ended. What was acknowledged is safe with or without it.
+    /// Stops the member and waits until its thread has ended. Acknowledged writes are durable whether or not this is called.
     pub async fn shutdown(&self) {
         const NOT_FLUSHED: &str = "failed to flush the state; the next start replays the log";
         self.hand_over().await;

@@ -1,5 +1,5 @@
-//! Where work runs that must not hold up others: on threads of its own. A simulation has but one thread, and does
-//! there in virtual time what elsewhere is done beside it.
+//! Runs work that must not block other tasks on separate threads. A simulation has only one thread, and runs that work on it in virtual
+//! time.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -17,7 +17,7 @@ thread_local! {
     static WRITES_FAIL: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Lets members that are opened on this thread from now on use no other.
+/// Makes the members that are opened on this thread from now on use no other thread.
 pub fn simulate() {
     SIMULATED.set(true);
 }
@@ -27,27 +27,27 @@ pub fn simulated() -> bool {
     SIMULATED.get()
 }
 
-/// Makes the simulated disk of what runs next slower, by that factor.
+/// Slows down the simulated disk of the code that runs next by `factor`.
 pub fn slow_disk(factor: u32) {
     SLOWNESS.set(factor);
 }
 
-/// Sets whether the simulated disk of what runs next finishes nothing.
+/// Sets whether the simulated disk of the code that runs next hangs.
 pub fn hang_disk(hung: bool) {
     HUNG.set(hung);
 }
 
-/// Sets whether the simulated disk of what runs next reports that it has no free space.
+/// Sets whether the simulated disk of the code that runs next reports that it has no free space.
 pub fn fill_disk(full: bool) {
     FULL.set(full);
 }
 
-/// Sets whether writes to log and state fail for lack of space, on the simulated disk of what runs next.
+/// Sets whether writes to the log and the state fail for lack of space, on the simulated disk of the code that runs next.
 pub fn fail_writes(fail: bool) {
     WRITES_FAIL.set(fail);
 }
 
-/// Fails only on such a simulated disk.
+/// Fails if writes to the simulated disk are set to fail for lack of space, and succeeds otherwise.
 pub fn simulated_write() -> io::Result<()> {
     if WRITES_FAIL.get() {
         Err(io::Error::from_raw_os_error(libc::ENOSPC))
@@ -61,7 +61,7 @@ pub fn simulated_free_space() -> Option<u64> {
     simulated().then(|| if FULL.get() { 0 } else { u64::MAX })
 }
 
-/// Waits for as long as a simulated disk takes for something.
+/// Waits for the duration of one operation of the simulated disk.
 pub async fn wait_for_disk() {
     tokio::time::sleep(disk_time()).await;
     while HUNG.get() {
@@ -69,7 +69,7 @@ pub async fn wait_for_disk() {
     }
 }
 
-/// Mostly short.
+/// Returns a random duration for one operation of the simulated disk, which is usually short.
 fn disk_time() -> Duration {
     let mut random = rand::rng();
     let most = if random.random_ratio(1, 20) {
@@ -80,7 +80,7 @@ fn disk_time() -> Duration {
     SLOWNESS.get() * Duration::from_micros(random.random_range(100..most))
 }
 
-/// Does work that blocks, elsewhere.
+/// Runs blocking work where it does not block the caller's runtime.
 pub fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
@@ -100,7 +100,7 @@ pub enum Background {
 }
 
 impl Background {
-    /// Starts it on a thread of that name.
+    /// Starts the future that `make` creates on a thread called `name`.
     pub fn start<F>(name: &str, make: impl FnOnce() -> F + Send + 'static) -> io::Result<Self>
     where
         F: Future<Output = ()> + Send + 'static,
@@ -120,7 +120,7 @@ impl Background {
         Ok(Self::Thread(thread?))
     }
 
-    /// Waits until it has ended; whether it did so without a panic.
+    /// Waits until the future has ended, and returns whether it did so without a panic.
     pub async fn ended(self) -> bool {
         match self {
             Self::Thread(thread) => {

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyValue {
     pub key: Bytes,
-    /// Revision of the write that created the key's current life.
+    /// The revision at which the key was last created.
     pub create_revision: i64,
     /// Revision of the last write.
     pub mod_revision: i64,
@@ -34,12 +34,12 @@ pub struct KeyRange {
 /// Where a range ends.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum RangeEnd {
-    /// The one key only.
+    /// The range holds only its start key.
     #[default]
     Single,
-    /// Exclusive end; not above the start means empty.
+    /// The range ends before this key. An end that is not above the start makes the range empty.
     Before(Bytes),
-    /// Every key from the start on.
+    /// The range holds every key from its start on.
     Unbounded,
 }
 
@@ -74,7 +74,7 @@ impl KeyRange {
         }
     }
 
-    /// `[key, end)`.
+    /// Returns the half-open range `[key, end)`.
     pub fn span(key: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
         Self {
             key: key.into(),
@@ -128,7 +128,7 @@ pub enum SortOrder {
     Descend,
 }
 
-/// Reads keys. Bounds on revisions are inclusive, 0 = none.
+/// A request to read keys. Its bounds on revisions are inclusive, and 0 means no bound.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RangeRequest {
     pub range: KeyRange,
@@ -150,10 +150,10 @@ pub struct RangeRequest {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RangeResponse {
-    /// The store's revision when the response was taken (not the one asked for).
+    /// The store's revision when the response was made, which is not necessarily the requested revision.
     pub revision: i64,
     pub kvs: Vec<KeyValue>,
-    /// `limit` cut the response short.
+    /// Whether `limit` cut the response short.
     pub more: bool,
     /// Keys in the range, whatever the limit and filters.
     pub count: i64,
@@ -163,7 +163,7 @@ pub struct RangeResponse {
 pub struct PutRequest {
     pub key: Bytes,
     pub value: Bytes,
-    /// 0 = no lease; detaches the one the key had.
+    /// The lease to attach the key to. 0 means no lease, and detaches the key from its current lease.
     pub lease: i64,
     /// Return the key's previous state.
     pub prev_kv: bool,
@@ -211,7 +211,8 @@ pub enum CompareTarget {
     Lease(i64),
 }
 
-/// True if every key of the range compares so; a missing single key counts as zero (never for `Value`).
+/// A comparison that holds if it is true for every key of the range. A missing single key compares as zero, except that a `Value`
+/// comparison then fails.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Compare {
     pub range: KeyRange,
@@ -233,7 +234,7 @@ pub struct TxnRequest {
     pub compare: Vec<Compare>,
     pub success: Vec<RequestOp>,
     pub failure: Vec<RequestOp>,
-    /// Checked first; only the outermost transaction's counts.
+    /// An optional fence that is checked before the comparisons. Only the fence of the outermost transaction counts.
     pub fence: Option<Fence>,
 }
 
@@ -271,7 +272,7 @@ impl Fence {
         Self(FenceKind::Term(term))
     }
 
-    /// Holds while `key` lives with this create revision.
+    /// Returns a fence that holds while `key` exists with this create revision.
     pub fn key(key: impl Into<Bytes>, create_revision: i64) -> Self {
         Self(FenceKind::Key {
             key: key.into(),
@@ -286,7 +287,7 @@ pub struct Leadership {
     pub term: u64,
     /// The leader's member id, if known.
     pub leader: Option<u64>,
-    /// This member leads and has applied everything earlier terms left behind.
+    /// Whether this member leads and has applied all entries from earlier terms.
     pub is_leader: bool,
 }
 
@@ -297,9 +298,9 @@ pub struct CompactResponse {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseGrantRequest {
-    /// 0 = the store chooses.
+    /// The id of the lease, or 0 to let the store choose one.
     pub id: i64,
-    /// Asked time to live, seconds; raised to the minimum if below.
+    /// The requested time to live in seconds. It is raised to the minimum if it is lower.
     pub ttl: i64,
 }
 
@@ -351,16 +352,17 @@ pub enum EventKind {
 #[derive(Debug)]
 pub struct Event {
     pub kind: EventKind,
-    /// For a delete: only `key` and `mod_revision` are set.
+    /// The key-value pair after the change. For a delete, only `key` and `mod_revision` are set.
     pub kv: KeyValue,
-    /// State before the change. Absent for a create and when compacted; may be there even if nobody asked.
+    /// The key-value pair before the change. It is absent for a create and when it has been compacted, and may be present even if the
+    /// watcher did not request it.
     pub prev_kv: Option<KeyValue>,
     /// Cache for a front's encoding of this event (without `prev_kv`), filled by the first that needs it.
     pub encoded: OnceLock<Bytes>,
 }
 
 impl Event {
-    /// A put that created the key.
+    /// Returns whether the event is a put that created the key.
     pub fn is_create(&self) -> bool {
         self.kind == EventKind::Put && self.kv.create_revision == self.kv.mod_revision
     }
@@ -378,11 +380,11 @@ pub struct WatchRequest {
     pub no_put: bool,
     /// Drop delete events.
     pub no_delete: bool,
-    /// Also return batches without events when the revision moved on without this watcher being concerned.
+    /// Whether to also return batches without events when the revision has advanced without an event for this watcher.
     pub progress: bool,
 }
 
-/// Whole revisions, in order, each exactly once.
+/// A batch of watch events. It holds whole revisions in order, and each revision is delivered exactly once.
 #[derive(Clone, Debug, Default)]
 pub struct WatchBatch {
     /// Everything up to and including this revision has been delivered with this batch.
@@ -391,7 +393,7 @@ pub struct WatchBatch {
     pub events: Vec<std::sync::Arc<Event>>,
 }
 
-/// A digest of the keys and history at a revision, equal on all members with the same floor.
+/// A digest of the keys and history at a revision. It is equal on all members with the same compaction revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HashKvResponse {
     pub revision: i64,
@@ -403,9 +405,9 @@ pub struct HashKvResponse {
 /// What is wrong with a member. The numbers are etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AlarmKind {
-    /// Its quota or its disk is used up: writes that need space are refused.
+    /// The member's quota or disk is used up, so writes that need space are rejected.
     NoSpace = 1,
-    /// Its data is damaged or differs from the others': everything is refused.
+    /// The member's data is damaged or differs from the other members', so all requests are rejected.
     Corrupt = 2,
 }
 
@@ -435,14 +437,14 @@ pub struct AlarmResponse {
 /// What is in a snapshot file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotStatus {
-    /// Over all rows.
+    /// A hash over all rows of the snapshot.
     pub hash: u32,
     pub revision: i64,
     /// Versions of keys in the history.
     pub total_key: u64,
     /// Bytes of the file.
     pub total_size: u64,
-    /// The cluster that it is of.
+    /// The id of the cluster that the snapshot was taken of.
     pub cluster_id: u64,
 }
 
@@ -471,7 +473,7 @@ pub struct Status {
     pub compacted_revision: i64,
     /// Bytes of the data directory's state.
     pub db_size: u64,
-    /// Bytes of live data in it (an estimate).
+    /// An estimate of the bytes of live data in the state.
     pub db_size_in_use: u64,
     pub members: Vec<Member>,
 }

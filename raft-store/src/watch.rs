@@ -1,7 +1,7 @@
-//! Watching: from applied changes to each watcher, in order, nothing lost, nobody held up.
+//! Watches: delivers applied changes to each watcher in order, without losing any and without blocking anyone.
 //!
-//! `ring` keeps recent revisions, `index` finds who is concerned, `hub` hands out, `history` reads what is older,
-//! `watcher` is the receiving end. Must not know Raft.
+//! `ring` keeps recent revisions, `index` finds the watchers of a key, `hub` dispatches events, `history` reads older events, and `watcher`
+//! is the receiving end. This module must not know Raft.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/mvcc/watchable_store.go`.
 

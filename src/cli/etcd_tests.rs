@@ -1,4 +1,4 @@
-//! What becomes of command lines, variables and files.
+//! Tests of how etcd's command lines, variables and files are parsed.
 
 use std::ffi::OsString;
 
@@ -12,7 +12,7 @@ fn known() -> KnownFlags {
     KnownFlags::of(describe(&subcommand("store")))
 }
 
-/// What clap is given, or the error; then what is said.
+/// Parses a command line, and returns the arguments for clap or the error, together with the notices.
 fn parse_line(arguments: &[&str], environment: &[(&str, &str)]) -> (String, FlagNotices) {
     let known = known();
     let environment = environment
@@ -119,7 +119,7 @@ fn etcd_only_flags_are_reported_or_refused() {
 }
 
 #[test]
-fn variables_set_what_flags_leave_open() {
+fn environment_variables_apply_only_where_no_flag_is_given() {
     let (line, notices) = parse_line(
         &["--name=flag"],
         &[
@@ -148,7 +148,7 @@ fn variables_set_what_flags_leave_open() {
 }
 
 #[test]
-fn a_file_of_etcds_counts_alone_and_one_of_ours_counts_least() {
+fn etcd_config_file_overrides_everything_and_xebec_config_file_has_lowest_priority() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("file");
     let file = path.display().to_string();
@@ -207,7 +207,7 @@ fn a_file_of_etcds_counts_alone_and_one_of_ours_counts_least() {
 }
 
 #[test]
-fn no_flag_is_both_ours_and_of_no_use() {
+fn no_store_flag_is_also_listed_as_an_unused_etcd_flag() {
     let command = crate::cli::Cli::command();
     let store = command.find_subcommand("store").unwrap();
     let names = |argument: &Arg| {
@@ -224,7 +224,7 @@ fn no_flag_is_both_ours_and_of_no_use() {
 }
 
 #[test]
-fn clap_tells_switches_from_values() {
+fn known_flags_distinguish_switches_from_flags_with_values() {
     let known = known();
     let check = |name: &str, main: &str, takes, is_time| {
         let flag = known.find(name).expect(name);

@@ -49,7 +49,7 @@ mod tests {
     use super::describe;
 
     #[test]
-    fn entries_become_flags() {
+    fn configuration_file_entries_become_flags() {
         let server = describe(&crate::cli::subcommand("server"));
         #[rustfmt::skip]
         let cases = [
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn false_reaches_every_flag_that_may_be_on_by_default() {
+    fn false_in_the_file_disables_every_flag_that_may_be_on_by_default() {
         let command = crate::cli::subcommand("server");
         let server = describe(&command);
         for flag in command.get_arguments() {

@@ -4,7 +4,7 @@ use clap::{Command, CommandFactory};
 
 use super::Cli;
 
-/// Commands that are not named here are listed last.
+/// The groups in which the help lists the commands. Commands that are not named here are listed last.
 const GROUPS: [(&str, &str); 6] = [
     (
         "Set up",
@@ -23,7 +23,7 @@ const GROUPS: [(&str, &str); 6] = [
     ("Other", "completion version"),
 ];
 
-/// What `-h` shows of the commands that have many flags.
+/// The flags that `-h` shows for the commands that have many flags.
 #[rustfmt::skip]
 const COMMON_FLAGS: [(&str, &str); 4] = [
     ("run", "simulated-nodes node image-archive from save"),
@@ -34,7 +34,7 @@ const COMMON_FLAGS: [(&str, &str); 4] = [
                initial-cluster cert-file key-file trusted-ca-file"),
 ];
 
-/// Each is shown by its command, and by the command above that.
+/// The example command lines for the help. Each is shown in the help of its command and of the parent command.
 const EXAMPLES: &str = "\
 xebec install server --tls-san cluster.example.com
 xebec install server --join https://192.0.2.11:6443 --token TOKEN
@@ -99,7 +99,7 @@ xebec crictl ps
 xebec completion bash
 xebec version";
 
-/// The command line with its help.
+/// Returns the clap definition of the command line, with its help.
 pub fn command() -> Command {
     let root = Cli::command().mut_subcommands(|command| shape("xebec", command));
     let mut template = "{about}\n\n{usage-heading} {usage}\n".to_owned();

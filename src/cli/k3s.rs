@@ -51,7 +51,8 @@ fn invalid(command: &Command, line: &Line) -> Vec<String> {
     arguments.filter_map(problem).collect()
 }
 
-/// clap runs the parser of a value only as a part of a command.
+/// Returns the reason why `value` is invalid for `flag`, if it is. It builds a one-flag command, because clap runs a value parser only as
+/// part of a command.
 fn rejection(flag: &Arg, value: &str) -> Option<String> {
     let alone = Arg::new("value")
         .long("value")

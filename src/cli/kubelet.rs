@@ -20,7 +20,7 @@ pub const LABEL_RULES: LabelRules = LabelRules {
     is_forbidden: admission::is_forbidden_node_label,
 };
 
-/// By flag. Clap wants texts that live for ever.
+/// The default value of each flag, kept in a static because clap requires `'static` strings.
 static DEFAULTS: LazyLock<HashMap<&str, String>> = LazyLock::new(|| {
     let defaults = Settings::default();
     let all = flags().map(|flag| (flag.name, flag.text(&defaults)));

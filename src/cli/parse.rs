@@ -1,4 +1,4 @@
-//! From the process's arguments, environment and files to the command: nothing else reads them.
+//! Parses the process's arguments, environment and configuration files into a command. No other module reads them.
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -19,10 +19,11 @@ const STORE: &str = "store";
 const K3S_CONFIG: &str = "/etc/rancher/k3s/config.yaml";
 const K3S_REGISTRIES: &str = "/etc/rancher/k3s/registries.yaml";
 
-/// The command that was asked for. Ends the process with clap's message where the arguments are wrong or ask for help.
+/// Parses the requested command. Exits the process with clap's message if the arguments are invalid or ask for help.
 ///
 /// # Errors
-/// A configuration file that cannot be read, and flags of etcd or k3s or settings of the kubelet that are refused.
+///
+/// A configuration file cannot be read, or a flag of etcd or k3s or a setting of the kubelet is rejected.
 pub fn parse(
     arguments: Vec<OsString>,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
@@ -49,7 +50,8 @@ pub fn parse(
     Ok(cli)
 }
 
-/// As [`parse`], without the kubelet's settings: an error in their files must not stop a snapshot or a restore.
+/// Parses the command like [`parse`], but without the kubelet's settings, because an error in their files must not stop a snapshot or a
+/// restore.
 pub fn parse_flags(
     arguments: Vec<OsString>,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
@@ -79,7 +81,7 @@ pub fn parse_flags(
     )
 }
 
-/// `install` and `check` begin from the installed configuration, unless another file is named.
+/// Parses a command that takes a role. `install` and `check` start from the installed configuration, unless another file is named.
 fn parse_with_role(
     mut arguments: Vec<OsString>,
     named: Option<PathBuf>,
@@ -153,7 +155,7 @@ fn parse_with_role(
     Ok(cli)
 }
 
-/// The flags of a subcommand that exists.
+/// Returns the clap definition of the subcommand `name`, which must exist.
 pub fn subcommand(name: &str) -> clap::Command {
     let found = Cli::command().find_subcommand(name).cloned();
     found.expect("callers name a subcommand")
@@ -175,7 +177,7 @@ fn file_of(arguments: &[OsString], environment: &Environment) -> Option<PathBuf>
     variable.filter(|file| !file.is_empty()).map(PathBuf::from)
 }
 
-/// A role's flags from the environment, the file and the command line. Later ones win.
+/// Collects a role's flags from the environment, the file and the command line. Later sources take precedence.
 fn gather(
     service: Service,
     environment: &Environment,
@@ -223,7 +225,7 @@ fn gather(
     Ok(line)
 }
 
-/// `head` is the command line up to the role.
+/// Parses the translated flags in `line` with clap. `head` is the command line up to the role.
 fn parse_line(head: &[OsString], line: k3s::Line) -> Result<Cli> {
     let matches = help::command().try_get_matches_from(head.iter().chain(&line.arguments));
     let matches =
@@ -263,7 +265,7 @@ fn parse_store(
     }
 }
 
-/// As clap does, but says as well where the value was set, if that was not on the command line.
+/// Prints a clap error and exits, as clap does. It also says where the value was set, if that was not the command line.
 fn refuse(error: &clap::Error, source: impl Fn(&str) -> Option<String>) -> ! {
     let argument = error.get(ContextKind::InvalidArg);
     if let Some(ContextValue::String(argument)) = argument {

@@ -24,7 +24,7 @@ fn visible_flags(command: &Command) -> impl Iterator<Item = &Arg> {
     all.filter(|flag| !flag.is_hide_set() && !matches!(flag.get_id().as_str(), "help" | "version"))
 }
 
-/// As one line of a Markdown table.
+/// Formats `text` as a single-line cell of a Markdown table.
 fn cell(text: &str) -> String {
     let words: Vec<&str> = text.split_whitespace().collect();
     let parts = words.join(" ").replace('|', "\\|");
@@ -109,7 +109,7 @@ fn sections(page: &mut String, name: &str, command: &Command) {
 }
 
 #[test]
-fn the_reference_is_current() {
+fn reference_page_matches_the_generated_help() {
     let mut page = INTRODUCTION.to_owned();
     sections(&mut page, "xebec", &Cli::command());
     expect_test::expect_file!["../../docs/reference.md"].assert_eq(&page);

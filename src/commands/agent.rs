@@ -78,7 +78,8 @@ fn token(args: &AgentArgs) -> Result<Option<TokenSource>> {
     }))
 }
 
-/// Waits for the data directory, an address and, at the first start, a master. The directory counts as used while the file is open.
+/// Enrolls the agent, after waiting for the data directory, an address and, at the first start, a master. The directory counts as in use
+/// while the returned file is open.
 async fn enroll(
     args: &AgentArgs,
     node_name: String,

@@ -17,7 +17,7 @@ use super::ExitStatus;
 use crate::cli::Cli;
 use wanted::{Question, Wanted};
 
-/// The user's shell is blocked meanwhile.
+/// The timeout for fetching completions from the cluster, during which the user's shell is blocked.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_NAMES: usize = 2000;
 const METADATA_ONLY: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
@@ -71,7 +71,8 @@ pub fn script(shell: Shell) -> Result<()> {
     Ok(())
 }
 
-/// Prints what may complete the last word. Fails only if that is no name in the cluster: without a cluster, no file is the answer either.
+/// Prints the completions of the last word. It fails only if that word is not a name from the cluster; if the cluster is unreachable it
+/// succeeds, so that the shell does not offer file names instead.
 pub async fn names(words: &[String]) -> Result<()> {
     let Some(question) = Question::of(words) else {
         bail!(ExitStatus(1));
@@ -126,10 +127,10 @@ async fn candidates(question: &Question) -> Result<Vec<String>> {
 
 /// A resource of the API.
 struct Type {
-    /// Of its group and version.
+    /// The API path of the resource's group and version.
     path: String,
     plural: String,
-    /// All that kubectl takes for it.
+    /// All names that kubectl accepts for the resource.
     names: Vec<String>,
     is_namespaced: bool,
 }

@@ -8,7 +8,8 @@ use machine::service::Service;
 
 use crate::cli::install::ClientArgs;
 
-/// Becomes `client`, which comes from `source`; returns only if it cannot.
+/// Replaces this process with the program `client`, and returns only if that fails. `source` names what to install if the program is
+/// missing.
 pub fn run(client: &str, source: &str, args: ClientArgs) -> Result<()> {
     ensure!(
         machine::is_root(),

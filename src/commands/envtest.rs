@@ -72,7 +72,8 @@ pub async fn run_api_server(args: ApiServerArgs) -> Result<()> {
     data_dir.map_or(Ok(()), |data_dir| data_dir.save(&state))
 }
 
-/// Only their syntax is checked: there is no pod network that the range of Services could overlap.
+/// Builds the cluster settings from the API server's flags. Only their syntax is checked, because there is no pod network that the Service
+/// range could overlap.
 fn settings(args: &ApiServerArgs) -> Result<ClusterSettings> {
     let mut values = Values::from(ClusterSettings::new(&Values::new(), false)?);
     values.insert("service-cidr".into(), args.service_cluster_ip_range.clone());

@@ -15,7 +15,7 @@ use crate::cli::{Command, DATA_DIR, ServerArgs};
 
 pub struct LocalMaster {
     pub data_dir: PathBuf,
-    /// The configuration of the service, if that runs on this directory.
+    /// The configuration of the installed service, if that service runs on this data directory.
     pub installed: Option<Box<ServerArgs>>,
 }
 
@@ -72,13 +72,13 @@ impl LocalMaster {
         }
     }
 
-    /// Whether [`Self::while_stopped`] stops and starts it.
+    /// Returns whether the master is an installed service, which [`Self::while_stopped`] stops and starts.
     pub fn is_service(&self) -> bool {
         self.installed.is_some() && Service::SERVER.init().is_booted()
     }
 
-    /// Does `work` while no master runs on the directory. A service is stopped before, and started and waited for afterwards;
-    /// if the work fails, only if it ran before.
+    /// Runs `work` while no master runs on the directory. An installed service is stopped before, and afterwards started and waited for. If
+    /// the work fails, the service is started only if it was running before.
     pub async fn while_stopped<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T> + Send + 'static,

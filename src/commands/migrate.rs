@@ -11,7 +11,8 @@ use crate::cli::Command;
 use crate::cli::kubelet::LABEL_RULES;
 use crate::cli::migrate::{MachineArgs, MigrateArgs, Step};
 
-/// The old installation still has the ports and the network that the other checks look at.
+/// The preflight checks that can run while the old installation exists. It still holds the ports and the network that the other checks
+/// examine.
 const CHECKS_BESIDE_THE_OLD: [&str; 6] =
     ["programs", "kernel", "disk", "security", "master", "token"];
 const OWN_FLAGS: OwnFlags = OwnFlags {

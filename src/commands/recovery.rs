@@ -20,7 +20,7 @@ use crate::cli::continuous_backup::MomentArgs;
 use crate::cli::recovery::{RecoveryArgs, RecoveryCommand};
 use crate::cli::s3::S3Args;
 
-/// How long the token lasts that a rejoin makes: a master that is not installed is started by hand.
+/// The lifetime of the token that a rejoin creates. It allows for a master that is not installed as a service being started by hand.
 const TOKEN_TTL: &str = "1h";
 
 pub async fn run(args: RecoveryArgs) -> Result<()> {
@@ -139,7 +139,8 @@ fn print_next_steps(aside: Option<&Path>) {
     );
 }
 
-/// Only the master's start knows its name and address.
+/// Prints the condition under which the restored master replaces the original cluster rather than running a copy. The outcome is not known
+/// yet, because only the master's start knows its name and address.
 fn explain_copy(former: &[raft_store::Member]) {
     if former.is_empty() {
         return;

@@ -19,11 +19,11 @@ use crate::cli::run::{RunArgs, TestNodeArgs};
 use crate::cli::{LogArgs, LogFormat};
 use crate::{allocator, logging};
 
-/// So many nodes fit into the default range of pod addresses.
+/// The number of nodes that fit into the default range of pod addresses.
 const NODES_IN_DEFAULT_RANGE: u16 = 256;
 const LARGE_POD_RANGE: &str = "10.64.0.0/11";
 
-/// The process ends with this status and without a message.
+/// An error that makes the process exit with this status and without a message.
 #[derive(Debug, thiserror::Error)]
 #[error("exit status {0}")]
 pub struct ExitStatus(pub u8);
@@ -66,7 +66,8 @@ pub async fn run(args: RunArgs) -> Result<()> {
     }
 }
 
-/// Returns the path of the kubeconfig. The caller removes `cluster` and `node`, however far the start has come.
+/// Starts the test cluster, and returns the path of its kubeconfig. The caller must remove `cluster` and `node`, even if the start fails
+/// partway.
 async fn start(
     args: &RunArgs,
     cluster: &mut Option<Cluster>,
@@ -173,7 +174,7 @@ async fn create_node(args: &RunArgs, api_port: u16) -> Result<(RealNode, TcpList
     RealNode::create(api_port, &args.image_archive, &flags, slirp).await
 }
 
-/// One of the two processes that hold the real node.
+/// Runs one of the two helper processes of the real test node: its supervisor or its init process.
 pub fn test_node(args: &TestNodeArgs) -> Result<()> {
     logging::init(&LogArgs {
         log_level: "error".into(),

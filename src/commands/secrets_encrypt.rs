@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::cli::secrets_encrypt::{SecretsEncryptArgs, SecretsEncryptCommand};
 
 const PATH: &str = "/xebec/secrets-encryption";
-/// Plain values are counted under this name.
+/// The name under which unencrypted values are counted.
 const PLAIN: &str = "identity";
 
 pub async fn run(args: SecretsEncryptArgs) -> Result<()> {

@@ -39,21 +39,21 @@ use crate::cli::{Component, ServerArgs};
 use crate::logging;
 use lifetime::Lifetime;
 
-/// What the flags leave open, found out.
+/// The master's names and addresses, with the defaults detected for those that the flags do not set.
 struct Identified {
     node_name: String,
     advertise_address: IpAddr,
     node_ip: IpAddr,
     /// The checks of this master.
     health: Health,
-    /// Those of its node, which are no reason to send API requests elsewhere.
+    /// The health checks of the master's node. Their failures are no reason to send API requests to another master.
     node_health: Health,
     fenced: masters::Fenced,
     bucket: Option<backups::Bucket>,
     security: Security,
 }
 
-/// Why a master that runs stops without an error.
+/// The reason why a running master stops without an error.
 enum End {
     Signal,
     NewAddress,
@@ -113,7 +113,8 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     }
 }
 
-/// Validates the flags and reads the files that they name. `xebec check` calls this too, so that what it passes starts.
+/// Validates the flags and reads the files that they name. `xebec check` calls this too, so that a configuration that passes the check also
+/// starts.
 pub(super) fn load_configuration(args: &ServerArgs) -> Result<(Security, Option<backups::Bucket>)> {
     args.inflight.check()?;
     args.master_options().pre_shared_tokens()?;
@@ -121,7 +122,7 @@ pub(super) fn load_configuration(args: &ServerArgs) -> Result<(Security, Option<
     Ok((Security::load(args)?, args.snapshots.bucket()?))
 }
 
-/// For `xebec check`: what a start verifies once it knows its address.
+/// Does for `xebec check` the validation that a start does once it knows its address.
 pub(super) fn check_addresses(args: &ServerArgs) -> Result<()> {
     let settings = args.expected_settings()?;
     let Some(own) = address::fixed(args).or_else(|| args.address_search().find()) else {
@@ -216,7 +217,7 @@ async fn serve(
     }
 }
 
-/// A member of the store that runs, and what belongs to it.
+/// A running member of the store, and the resources that belong to it.
 struct Opened {
     store: Store,
     pki: Pki,
@@ -253,16 +254,16 @@ async fn open(args: &ServerArgs, identified: &Identified, server: &Path) -> Resu
     })
 }
 
-/// What runs on the store.
+/// The components that run on top of the store.
 struct Running {
     control_plane: ControlPlane,
     agent: Option<JoinHandle<()>>,
     node_shutdown: node::Shutdown,
-    /// Takes this master's heartbeat away when it stops.
+    /// The heartbeat task, which removes this master's heartbeat when it stops.
     heartbeat: JoinHandle<()>,
-    /// Releases the masters' address when it stops.
+    /// The task that holds the masters' virtual IP, and releases it when it stops.
     api_vip: JoinHandle<()>,
-    /// Uploads the last changes, once the API accepts no more.
+    /// A future that uploads the last changes to the continuous backup, once the API accepts no more writes.
     flush_backup: Option<BoxFuture<'static, ()>>,
 }
 
@@ -419,7 +420,8 @@ fn notify_of_reset(
     ));
 }
 
-/// From before the quorum on: the other members refuse a certificate that a step of the clock has made expire.
+/// Starts the task that renews certificates. It starts before there is a quorum, because the other members reject a certificate that a
+/// clock jump has made expire.
 fn keep_certificates(pki: Pki, health: Health, lifetime: &Lifetime) {
     let check = health.check("certificate-renewal", TASK_FIX);
     let renew = move || pki.clone().keep_renewed(health.clone());
@@ -530,7 +532,7 @@ async fn serve_store(
     Ok(())
 }
 
-/// Raft leadership as the control plane takes it: the fence of the term, while this member leads.
+/// Converts Raft leadership to the control plane's form: the fence of the term, while this member leads.
 fn leadership(store: &raft_store::Store) -> Leadership {
     let mut source = store.leadership();
     let fence = |now: &raft_store::Leadership| now.is_leader.then(|| fence_of_term(now.term));

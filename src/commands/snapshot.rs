@@ -1,4 +1,4 @@
-//! `xebec snapshot`: backups saved, looked at and restored.
+//! `xebec snapshot`: saves, inspects and restores backups.
 
 mod list;
 mod moment;
@@ -26,7 +26,7 @@ pub(super) use of_master::save_local;
 
 /// Where `xebec store` listens by default.
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
-/// The raise of the revision that etcd's documentation suggests under Kubernetes.
+/// The revision bump that etcd's documentation suggests for a restore under Kubernetes.
 const KUBERNETES_BUMP: u64 = 1_000_000_000;
 
 pub async fn run(args: SnapshotArgs) -> Result<()> {
@@ -115,7 +115,7 @@ fn show(args: &FileStatusArgs, status: SnapshotStatus) -> String {
     }
 }
 
-/// One row as etcd's tools draw it: titles in the middle, numbers to the right.
+/// Renders a one-row table as etcd's tools do, with centred titles and right-aligned numbers.
 fn table(columns: [(&str, String); 4]) -> String {
     let (mut line, mut titles, mut row) = ("+".to_owned(), "|".to_owned(), "|".to_owned());
     for (title, value) in columns {
@@ -203,7 +203,7 @@ fn restore_options(mut args: RestoreArgs) -> Result<RestoreOptions> {
     })
 }
 
-/// `NAME=URL,NAME=URL`; a name may be there several times.
+/// Parses an initial cluster of the form `NAME=URL,NAME=URL`. A name may appear several times.
 fn parse_cluster(text: &str) -> Result<BTreeMap<String, Vec<String>>> {
     let mut members = BTreeMap::<String, Vec<String>>::new();
     for part in text.split(',') {
@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clusters_and_sizes_are_etcds() {
+    fn initial_clusters_and_sizes_use_etcds_formats() {
         let parsed = parse_cluster("a=http://x:1,b=http://y:1,a=http://x:2").expect("it is valid");
         assert_eq!(parsed["a"], ["http://x:1", "http://x:2"]);
         assert_eq!(parsed["b"], ["http://y:1"]);
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_looks_as_etcdutls() {
+    fn snapshot_status_is_printed_as_etcdutl_prints_it() {
         let status = SnapshotStatus {
             hash: 0x07ef_846e,
             revision: 485_261,

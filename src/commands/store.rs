@@ -18,7 +18,8 @@ use crate::cli::StoreArgs;
 use crate::cli::state::duration;
 use crate::{logging, pem_file};
 
-/// Above it, a write would not fit into one message between members: a leader could log what no follower takes.
+/// The upper limit of `--max-request-bytes`. A larger write would not fit into one message between members, so a leader could log an entry
+/// that no follower accepts.
 const LARGEST_MAX_REQUEST_BYTES: usize = raft_store::limits::PEER_FRAME_BYTES / 2;
 
 pub async fn run(args: StoreArgs) -> Result<()> {
@@ -112,7 +113,7 @@ async fn prepare_data_dir(args: &StoreArgs, config: &raft_store::Config) -> Resu
     Ok(())
 }
 
-/// What became of flags that only etcd has a use for.
+/// Logs how the flags that only etcd uses were handled.
 fn log_notices(notices: &FlagNotices) {
     for warning in &notices.warnings {
         tracing::warn!("{warning}");
@@ -123,7 +124,7 @@ fn log_notices(notices: &FlagNotices) {
     }
 }
 
-/// Numbers with which the store would not work.
+/// Rejects numeric flags with which the store would not work.
 fn check_numbers(args: &StoreArgs) -> Result<()> {
     ensure!(args.max_txn_ops > 0, "--max-txn-ops must be above 0");
     ensure!(
@@ -139,7 +140,7 @@ fn check_numbers(args: &StoreArgs) -> Result<()> {
     Ok(())
 }
 
-/// What the flags say of the member and of its API.
+/// Builds the configuration of the member and the options of its API from the flags.
 fn configure(args: &StoreArgs) -> Result<(raft_store::Config, Options)> {
     check_numbers(args)?;
     let data_dir = args
@@ -168,7 +169,7 @@ fn configure(args: &StoreArgs) -> Result<(raft_store::Config, Options)> {
     Ok((config, options))
 }
 
-/// Where clients are served, then where only metrics and health are.
+/// Returns the listeners for clients, followed by those that serve only metrics and health.
 fn listeners(args: &StoreArgs) -> Result<Vec<(Listener, bool)>> {
     let of = |flag: &'static str, urls: &[String], metrics_only| {
         let parse = |url: &String| {
@@ -278,7 +279,7 @@ mod tests {
     use super::Listener;
 
     #[test]
-    fn client_urls_are_those_of_etcd() {
+    fn client_urls_follow_etcds_rules() {
         let check = |url: &str, expect: Option<(&str, bool)>| {
             let found = Listener::parse(url)
                 .ok()

@@ -15,7 +15,7 @@ use ui::Sources;
 
 use crate::cli::ui::UiArgs;
 
-/// Masters and certificates have no watch.
+/// The interval at which masters and certificates are polled, because they cannot be watched.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 pub async fn run(args: UiArgs) -> Result<()> {

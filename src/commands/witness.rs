@@ -86,7 +86,7 @@ async fn await_address(args: &WitnessArgs, given: Option<IpAddr>, health: &Healt
     address
 }
 
-/// Reports readiness once it votes and has caught up. Returns only if the masters' version is too far from its own.
+/// Reports readiness once the witness votes and has caught up. Returns only if the masters' version is too far from its own.
 async fn announce(store: &Store, name: &str, health: &Health, quorum: &Check) -> Result<()> {
     while !quorum.passes() {
         health.changed_from(&health.problems()).await;

@@ -30,8 +30,11 @@ pub fn use_built_in_modules() {
     }
 }
 
+/// The replacement for `getaddrinfo`, to which the linker sends every call.
+///
 /// # Safety
-/// As for `getaddrinfo(3)`.
+///
+/// The requirements are those of `getaddrinfo(3)`.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn __wrap_getaddrinfo(
     name: *const c_char,
@@ -62,10 +65,12 @@ unsafe extern "C" fn __wrap_getaddrinfo(
     }
 }
 
-/// Returns whether the list has an entry. glibc allocates each entry, and its `freeaddrinfo` frees them one by one.
+/// Builds an `addrinfo` list from `addresses`, and returns whether it has an entry. glibc allocates each entry, and its `freeaddrinfo`
+/// frees them one by one.
 ///
 /// # Safety
-/// As for `getaddrinfo(3)`.
+///
+/// The requirements are those of `getaddrinfo(3)`.
 unsafe fn make_list(
     addresses: Vec<String>,
     service: *const c_char,

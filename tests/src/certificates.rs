@@ -1,23 +1,23 @@
-//! A CA and certificates by it, as files, for stores that want TLS.
+//! A CA and certificates signed by it, as files, for stores that use TLS.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 
-/// Names of certificates, and what each is good for.
+/// The name of each certificate, and the host names and addresses for which it is valid.
 const SUBJECTS: [(&str, &[&str]); 3] = [
     ("server", &["localhost", "127.0.0.1", "127.0.0.2"]),
     ("peer", &["localhost", "127.0.0.1"]),
     ("client", &["client.example"]),
 ];
 
-/// `ca.crt`, and of each subject a `.crt` and a `.key`.
+/// A folder of test certificates: `ca.crt`, and a `.crt` and a `.key` for each subject.
 pub struct Certificates {
     folder: PathBuf,
 }
 
 impl Certificates {
-    /// Creates them in this folder.
+    /// Creates the CA and the certificates in `folder`.
     pub fn write(folder: &Path) -> Result<Self> {
         let write = |name: &str, text: String| std::fs::write(folder.join(name), text);
         let key = rcgen::KeyPair::generate()?;
@@ -41,17 +41,17 @@ impl Certificates {
         })
     }
 
-    /// One of the files.
+    /// Returns the path of the certificate or key file `name`.
     pub fn path(&self, name: &str) -> String {
         self.folder.join(name).display().to_string()
     }
 
-    /// etcdctl's flag for one who trusts the CA.
+    /// Returns the etcdctl flag that makes it trust the CA.
     pub fn trust(&self) -> String {
         format!("--cacert={}", self.path("ca.crt"))
     }
 
-    /// etcdctl's flags for one who has a certificate as well.
+    /// Returns the etcdctl flags that make it trust the CA and also present a client certificate.
     pub fn own(&self) -> String {
         let (cert, key) = (self.path("client.crt"), self.path("client.key"));
         format!("{} --cert={cert} --key={key}", self.trust())

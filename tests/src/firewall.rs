@@ -5,10 +5,10 @@ use testbed::{Host, Network, cache, run};
 
 use crate::pages::block;
 
-/// The machines of the manual's examples.
+/// The address range of the machines in the manual's examples.
 const EXAMPLE_RANGE: &str = "192.0.2.0/24";
 
-/// What the package's installation does, in the directory `$1`. The machine's sysctls are left alone.
+/// A script that does what the installation of ufw's package does, in the directory `$1`. It leaves the machine's sysctls alone.
 const INSTALL: &str = r#"cp -a "$2/." "$1"; cd "$1"
     cp usr/share/ufw/iptables/*.rules usr/share/ufw/ufw.conf etc/ufw/; sed -i 's/^IPT_SYSCTL=.*/IPT_SYSCTL=/' etc/default/ufw"#;
 const UFW: &str = r#"root=$1; ufw() { PYTHONPATH=$root/usr/lib/python3/dist-packages python3 "$root/usr/sbin/ufw" --rootdir="$root" --datadir="$root" "$@"; }"#;
@@ -27,7 +27,7 @@ impl Ufw {
         Ok(ufw)
     }
 
-    /// Runs a script on the host, in which `ufw` is this one.
+    /// Runs a script on the host, in which `ufw` refers to this installation.
     pub fn sh(&self, host: &Host, script: &str) -> Result<String> {
         let package = cache().context("no cache directory")?.join("ufw");
         ensure!(

@@ -1,7 +1,7 @@
-//! One HTTPS server on loopback that is an OIDC issuer and the webhooks for tokens, authorization, images and audit.
+//! One HTTPS server on loopback that acts as an OIDC issuer and as the webhooks for tokens, authorization, images and audit.
 //!
-//! The webhooks require a client certificate. The token `hook:GROUP` is the user `hooked` in that group. The user
-//! `asked:VERB:RESOURCE.GROUP` may do just that, and `asked:*` everything.
+//! The webhooks require a client certificate. The token `hook:GROUP` authenticates the user `hooked` in that group. The user
+//! `asked:VERB:RESOURCE.GROUP` may do just that, and `asked:*` may do everything.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::UNIX_EPOCH;
@@ -36,12 +36,12 @@ struct State {
     is_down: bool,
     rsa: RsaKeyPair,
     ec: EcdsaKeyPair,
-    /// By path.
+    /// The request bodies that were received, each with its path.
     received: Vec<(String, Value)>,
 }
 
 impl IdentityProvider {
-    /// It serves until the test's process ends.
+    /// Starts the server, which serves until the test's process ends.
     pub fn start() -> Result<Self> {
         let folder = tempfile::tempdir()?;
         let certificates = Certificates::write(folder.path())?;
@@ -72,7 +72,7 @@ impl IdentityProvider {
         self.state.lock().expect("no holder panics")
     }
 
-    /// While it is down, it responds with 503.
+    /// Sets whether the server simulates an outage, during which it responds with 503.
     pub fn set_down(&self, is_down: bool) {
         self.state().is_down = is_down;
     }
@@ -92,7 +92,7 @@ impl IdentityProvider {
             .collect()
     }
 
-    /// A token of `jane` for the audience `xebec`, with these claims in addition or instead.
+    /// Returns a token of the user `jane` for the audience `xebec`. `claims` add to or replace the default claims.
     pub fn token(&self, algorithm: &str, claims: Value) -> Result<String> {
         self.state().token(algorithm, claims)
     }
@@ -115,7 +115,8 @@ impl IdentityProvider {
         Ok(self.certificates.path(webhook))
     }
 
-    /// `--authentication-config` with this issuer; `jwt` has the other fields of its item.
+    /// Writes an authentication configuration with this issuer, and returns its `--authentication-config` flag. `jwt` has the other fields
+    /// of the issuer's entry.
     pub fn authentication_config(&self, mut jwt: Value) -> Result<String> {
         let ca = std::fs::read_to_string(self.certificates.path("ca.crt"))?;
         jwt["issuer"] =
@@ -124,7 +125,8 @@ impl IdentityProvider {
         self.flag("authentication-config", document)
     }
 
-    /// `--authorization-config` with the webhook in front, for requests that meet the condition.
+    /// Writes an authorization configuration that asks the webhook first for requests that meet `condition`, and returns its
+    /// `--authorization-config` flag.
     pub fn authorization_config(&self, condition: &str) -> Result<String> {
         let webhook = json!({
             "timeout": "30s", "subjectAccessReviewVersion": "v1", "failurePolicy": "Deny",

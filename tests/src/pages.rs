@@ -44,7 +44,7 @@ fn blocks(page: &str) -> Result<Vec<(String, Vec<String>)>> {
     Ok(found)
 }
 
-/// A command without what is said about it.
+/// Returns a command line without its trailing comment.
 pub fn bare(line: &str) -> String {
     line.split(" # ").next().unwrap_or(line).trim().to_owned()
 }
@@ -57,8 +57,8 @@ pub fn block(page: &str, heading: &str, number: usize) -> Result<Vec<String>> {
     block.with_context(|| format!("{page} has no block {number} under {heading:?}"))
 }
 
-/// Whoever writes a command on one of the pages makes a test run it. Procedures have [`no_procedure_left_out`], and the
-/// witness has [`no_witness_command_left_out`].
+/// Fails unless a test has run every command on `pages`, so that whoever adds a command must test it. Procedures are checked by
+/// [`no_procedure_left_out`], and the witness by [`no_witness_command_left_out`].
 pub fn nothing_left_out(pages: &[&str], run: &BTreeSet<String>) -> Result<()> {
     for &page in pages {
         let is_meant = |heading: &str| {
@@ -70,13 +70,13 @@ pub fn nothing_left_out(pages: &[&str], run: &BTreeSet<String>) -> Result<()> {
     Ok(())
 }
 
-/// The same for the commands that need the installed service.
+/// Fails unless a test has run every command in the manual that needs the installed service.
 pub fn no_procedure_left_out(run: &BTreeSet<String>) -> Result<()> {
     let mut procedures = PROCEDURES.into_iter();
     procedures.try_for_each(|(page, wanted)| all_run(page, |heading| heading == wanted, run))
 }
 
-/// The same for the commands that need an installed witness.
+/// Fails unless a test has run every command in the manual that needs an installed witness.
 pub fn no_witness_command_left_out(run: &BTreeSet<String>) -> Result<()> {
     let mut sections = WITNESS.into_iter();
     sections.try_for_each(|(page, wanted)| all_run(page, |heading| heading == wanted, run))

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use testbed::{Kubectl, contains, eventually};
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A web server on every node, and a Service in front.
@@ -34,7 +34,7 @@ spec:
   ports: [{port: 80, targetPort: 8080}]
 "#;
 
-/// Pods of all these nodes reach each other by the Service; logs and exec reach every node.
+/// Checks that the pods of all these nodes reach each other through the Service, and that logs and exec reach every node.
 pub fn across_nodes(kubectl: &Kubectl, nodes: &[&str]) -> Result<()> {
     kubectl.run("rollout status daemonset/web --timeout=90s")?;
     let list = kubectl

@@ -11,13 +11,14 @@ use kube::Client;
 use kube::client::Body;
 use tokio::io::AsyncReadExt;
 
-/// Opcode of the last message.
+/// The opcode of a WebSocket close frame.
 const CLOSE: u8 = 8;
 
-/// Every message that a path sends, until the server ends the stream.
+/// Returns every message that `path` sends over a WebSocket, until the server ends the stream.
 ///
 /// # Errors
-/// Where the server agrees to no WebSocket, or to another protocol.
+///
+/// The server does not accept the WebSocket upgrade, or chooses another protocol.
 pub async fn websocket_messages(
     client: &Client,
     path: &str,
@@ -37,7 +38,7 @@ pub async fn websocket_messages(
     messages_of(response).await
 }
 
-/// The same request, whose response is to come over a WebSocket.
+/// Adds the WebSocket upgrade to a request.
 pub fn over_websocket(request: Builder) -> Builder {
     request
         .header("connection", "Upgrade")
@@ -46,10 +47,11 @@ pub fn over_websocket(request: Builder) -> Builder {
         .header("sec-websocket-key", STANDARD.encode([7; 16]))
 }
 
-/// What a server that has agreed sends until it says goodbye.
+/// Returns the messages that a server sends after it has accepted the upgrade, until it closes the WebSocket.
 ///
 /// # Errors
-/// Where it breaks off.
+///
+/// The stream breaks off.
 pub async fn messages_of(response: Response<Body>) -> Result<Vec<Vec<u8>>> {
     let mut stream = TokioIo::new(hyper::upgrade::on(response).await?);
     let mut messages = Vec::new();

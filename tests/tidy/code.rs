@@ -1,13 +1,13 @@
-//! The shape of source files, typed errors, and functions that nobody calls.
+//! Rules for the shape of source files, for typed errors, and against functions that nobody calls.
 
 use std::collections::HashMap;
 
 use crate::{files, identifiers, report};
 
-/// No file is longer; most are much shorter.
+/// The maximum number of lines in a file. Most files are much shorter.
 const MAX_LINES: usize = 600;
 
-/// Where an error may be a `String`, because its text is upstream's and goes to a client as it is.
+/// The places where an error may be a `String`, because its text is upstream's and is sent to a client unchanged.
 const UPSTREAM_TEXTS: &[&str] = &[
     "control-plane/admission/src/interfaces.rs",
     "control-plane/admission/src/plugins/",
@@ -42,20 +42,20 @@ fn files_are_small() {
 }
 
 #[test]
-fn files_say_what_they_are() {
+fn every_source_file_begins_with_a_module_comment() {
     let all = files(&[".rs"]).into_iter();
     let silent = all.filter(|file| !file.text.starts_with("//!"));
     report(silent.map(|file| format!("{}: does not begin with //! lines", file.path)));
 }
 
 #[test]
-fn modules_are_beside_their_folders() {
+fn no_module_is_in_a_mod_rs_file() {
     let all = files(&[".rs"]).into_iter();
     let old = all.filter(|file| file.path.ends_with("/mod.rs"));
     report(old.map(|file| format!("{}: write foo.rs beside foo/", file.path)));
 }
 
-/// Each further program would be linked by itself, and would run outside the sandbox of `.config/nextest.toml`.
+/// Each additional test program would be linked separately, and would run outside the sandbox of `.config/nextest.toml`.
 #[test]
 fn one_program_holds_the_whole_system_tests() {
     let all = files(&[".rs"]).into_iter();
@@ -102,7 +102,7 @@ fn error_types(line: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// The compiler finds only those that are private to their crate.
+/// The compiler finds only the unused functions that are private to their crate, so this test looks for the public ones.
 #[test]
 fn public_functions_have_a_caller() {
     let sources = files(&[".rs"]);

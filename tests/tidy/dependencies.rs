@@ -84,7 +84,7 @@ const FORBIDDEN: &[(&str, &[&str], &str)] = &[
     ),
 ];
 
-/// The same for what a crate names in its own manifest.
+/// The forbidden direct dependencies: the folders of crates, what their own manifests must not name, and why.
 const FORBIDDEN_DIRECTLY: &[(&str, &[&str], &str)] = &[
     (
         "raft-store",
@@ -100,7 +100,7 @@ const FORBIDDEN_DIRECTLY: &[(&str, &[&str], &str)] = &[
 
 const API_SERVER: &str = "control-plane/api-server/src/";
 
-/// The lowest first.
+/// The layers of the node's crates, lowest first.
 const NODE_LAYERS: [&str; 9] = [
     "node-io",
     "node-network",
@@ -115,7 +115,7 @@ const NODE_LAYERS: [&str; 9] = [
 
 struct Crate {
     folder: String,
-    /// Without those for tests and build scripts.
+    /// The crate's dependencies, without those for tests and build scripts.
     dependencies: Vec<String>,
 }
 
@@ -231,7 +231,7 @@ fn the_api_server_imports_only_lower_layers() {
 }
 
 #[test]
-fn the_crates_of_the_node_are_layers() {
+fn node_crates_depend_only_on_lower_layers() {
     let (crates, mut findings) = (crates(), Vec::new());
     for (layer, name) in NODE_LAYERS.iter().enumerate() {
         let all = transitive(&crates[*name], &crates);
@@ -243,7 +243,7 @@ fn the_crates_of_the_node_are_layers() {
     report(findings);
 }
 
-/// The names at the crate's root that a file refers to. `path` is the file's below `src/`.
+/// Returns the names at the crate's root that a file refers to. `path` is the file's path below `src/`.
 fn root_names(file: &File, path: &str) -> Vec<String> {
     let code: String = file
         .product_lines()

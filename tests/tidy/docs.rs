@@ -1,4 +1,4 @@
-//! What the docs point to exists: pages, headings and source files. And every crate is on the map.
+//! Checks that the pages, headings and source files that the docs point to exist, and that the architecture document names every crate.
 
 use std::path::Path;
 
@@ -31,7 +31,7 @@ fn leads_somewhere(page: &File, link: &str) -> bool {
 }
 
 #[test]
-fn links_lead_somewhere() {
+fn every_link_in_the_docs_resolves() {
     let mut findings = Vec::new();
     for page in files(&[".md"]) {
         let links = page

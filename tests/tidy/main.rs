@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 
 /// A text file of the repository.
 struct File {
-    /// From the root of the repository.
+    /// The file's path, relative to the root of the repository.
     path: String,
     text: String,
 }
 
 impl File {
-    /// With their numbers, from 1.
+    /// Returns the file's lines with their numbers, starting at 1.
     fn lines(&self) -> impl Iterator<Item = (usize, &str)> {
         (1..).zip(self.text.lines())
     }

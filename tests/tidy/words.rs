@@ -24,7 +24,7 @@ const WORDS: &[(&[&str], &str)] = &[
     (&["remark", "remarks"], "warning or comment"),
 ];
 
-/// In lower case, with one space around each word, also those of `snake_case` and `CamelCase`.
+/// Returns `line` in lower case with one space around each word, including the words within `snake_case` and `CamelCase` names.
 fn spaced(line: &str) -> String {
     let mut words = String::from(" ");
     let mut previous = ' ';
@@ -42,7 +42,7 @@ fn spaced(line: &str) -> String {
 }
 
 #[test]
-fn the_words_are_those_of_the_field() {
+fn code_and_docs_use_no_banned_words() {
     let all = WORDS
         .iter()
         .flat_map(|(words, instead)| words.iter().map(move |word| (format!(" {word} "), instead)));

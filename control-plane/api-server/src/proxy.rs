@@ -1,4 +1,4 @@
-//! Hands a request on to another HTTP server (a node's agent, a pod, a service) and its response back, upgraded connections
+//! Proxies a request to another HTTP server (a node's agent, a pod, a service) and relays its response. Upgraded connections are copied
 //! byte for byte.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/proxy`.
@@ -30,21 +30,21 @@ pub(crate) use records::ByRecord;
 
 /// How long a TLS handshake with another server may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bytes of a page: what a node with some thousand containers reports of them, ten times over.
+/// The maximum size of a page fetched from another server: ten times what a node reports about some thousand containers.
 const PAGE_BYTES_LIMIT: usize = 32 << 20;
 /// How long another server may take until it begins to respond.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Bytes of a rejection's text that are passed on.
+/// The maximum number of bytes of an error response's text that are passed on to the client.
 const ERROR_BYTES_LIMIT: usize = 2048;
 
-/// Where a request goes.
+/// The target of a proxied request.
 pub(crate) struct Destination {
     pub target: Target,
-    /// With TLS, verified against this; plain HTTP without it.
+    /// The TLS configuration that verifies the target. `None` means plain HTTP.
     pub tls: Option<Arc<rustls::ClientConfig>>,
     /// Path and query.
     pub path: String,
-    /// For proxies: how the client sees the other server.
+    /// The API path under which the client sees the target. Set only for proxy requests.
     pub proxy_prefix: Option<ProxyPrefix>,
 }
 
@@ -56,10 +56,11 @@ fn unreachable(to: &Destination, error: impl std::fmt::Display) -> Status {
     Status::new(500, Reason::InternalError, message)
 }
 
-/// Sends the request of `cx` on. With `as_status` a rejection becomes a `Status`.
+/// Forwards the request of `cx` to `to`. With `as_status`, an error response is converted to a `Status`.
 ///
 /// # Errors
-/// 500, or 503 for a proxy, where the other server cannot be reached; its own rejection with `as_status`.
+///
+/// Returns 500 (503 for a proxy request) if the other server is unreachable, and with `as_status` that server's own error.
 pub(crate) async fn forward(
     dialer: &Dialer,
     cx: &Context,
@@ -71,10 +72,11 @@ pub(crate) async fn forward(
     send(cx, &to, stream, body, as_status).await
 }
 
-/// Asks for a page in this server's own name.
+/// Fetches a page from another server with this API server's own identity.
 ///
 /// # Errors
-/// 500 where the other server cannot be reached, and its own rejection.
+///
+/// Returns 500 if the other server is unreachable, or that server's own error.
 pub(crate) async fn page(dialer: &Dialer, to: Destination) -> Result<Bytes, Status> {
     let stream = open(dialer, &to).await?;
     let request = Request::get(&to.path).header(HOST, to.target.address().to_string());
@@ -90,7 +92,7 @@ pub(crate) async fn page(dialer: &Dialer, to: Destination) -> Result<Bytes, Stat
     body.collect_within(PAGE_BYTES_LIMIT).await
 }
 
-/// A connection to where a request goes.
+/// Opens a connection to the destination of a request.
 async fn open(dialer: &Dialer, to: &Destination) -> Result<Stream, Status> {
     let stream = dialer.connect(&to.target).await;
     let stream = stream.map_err(|e| unreachable(to, e))?;
@@ -147,10 +149,11 @@ async fn send(
     Ok(response)
 }
 
-/// The body of a success.
+/// Returns the body of a successful response.
 ///
 /// # Errors
-/// The error in an error response, which is passed on as any other until somebody reads it.
+///
+/// Returns the error that a 4xx or 5xx response contains. Until this call, such a response is passed on like any other.
 pub(crate) async fn succeeded(response: Response) -> Result<ResponseBody, Status> {
     if !response.status.is_client_error() && !response.status.is_server_error() {
         return Ok(response.body);
@@ -159,7 +162,7 @@ pub(crate) async fn succeeded(response: Response) -> Result<ResponseBody, Status
     Err(error_status(response.status, &text))
 }
 
-/// The other server's words as a `Status`.
+/// Converts another server's error response to a `Status`.
 async fn rejection(status: StatusCode, mut body: Incoming) -> Status {
     let mut text = Vec::new();
     while let Some(Ok(frame)) = body.frame().await {

@@ -1,4 +1,4 @@
-//! Where the parts of the API server meet: start and stop.
+//! Wires the parts of the API server together, and starts and stops it.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/server`.
 
@@ -46,10 +46,10 @@ use crate::storage::{compaction, readiness};
 
 /// How long running requests may go on after a shutdown was asked for.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a start waits before it asks a store again that did not respond.
+/// The delay before startup retries a store that did not respond.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// The advice for a supervised task that should never end.
+/// The remedy that is reported when a supervised task that should run forever has ended.
 pub const TASK_FIX: &str =
     "it restarts by itself; if it keeps failing, report a bug with the master's log";
 
@@ -79,17 +79,18 @@ pub struct ApiServer {
     backend: Arc<Loopback>,
     reader: Arc<CacheReader>,
     address: Option<SocketAddr>,
-    /// Nothing goes on without it, least of all after a start that broke off.
+    /// Stops the background tasks when the server is dropped, including after an aborted start.
     _ends_with_it: DropGuard,
     connections: TaskTracker,
     tasks: TaskTracker,
 }
 
 impl ApiServer {
-    /// Loads the caches, makes what every cluster has, and listens.
+    /// Loads the caches, creates the objects that every cluster has, and starts listening.
     ///
     /// # Errors
-    /// When the address is taken, or the store does not respond.
+    ///
+    /// Fails if the address is in use or the store does not respond.
     #[inline(never)] // Boxed, so that this crate compiles it (docs/adr/0002).
     pub fn start(
         config: Config,
@@ -167,7 +168,7 @@ impl ApiServer {
         })
     }
 
-    /// The API for callers in the process.
+    /// Returns the backend through which in-process clients call the API.
     pub fn backend(&self) -> Arc<dyn Backend> {
         self.backend.clone()
     }
@@ -177,12 +178,12 @@ impl ApiServer {
         &self.core
     }
 
-    /// The caches, for readers in the process that need no request.
+    /// Returns a reader with which in-process components read the caches without a request.
     pub fn reader(&self) -> Arc<dyn ObjectReader> {
         self.reader.clone()
     }
 
-    /// Checks the servers of aggregated APIs; one of a cluster's API servers does it for all.
+    /// Returns the availability checker for aggregated API servers. One API server of a cluster runs it for all.
     pub fn availability(&self) -> Availability {
         Availability::new(self.core.aggregator.clone())
     }
@@ -192,7 +193,8 @@ impl ApiServer {
         self.core.dialer.join_pod_network();
     }
 
-    /// To be called if this machine's network does not lead to the cluster's nodes and pods, but perhaps to another's.
+    /// Makes the server reach nodes and pods only through tunnels. Call it if this machine's network does not lead to the cluster's nodes
+    /// and pods, but perhaps to those of another cluster.
     pub fn use_only_tunnels(&self) {
         self.core.dialer.use_only_tunnels();
     }
@@ -202,17 +204,17 @@ impl ApiServer {
         accept(Some(listener), Some(tls), &self.core, &self.connections);
     }
 
-    /// Where it listens, with the port that was chosen for 0.
+    /// Returns the listening address, with the actual port if port 0 was configured.
     pub fn address(&self) -> Option<SocketAddr> {
         self.address
     }
 
-    /// Objects in all caches.
+    /// Returns the number of objects in all caches.
     pub fn object_count(&self) -> usize {
         self.core.caches.all().iter().map(|cache| cache.len()).sum()
     }
 
-    /// Accepts no more and ends watches; waits for running requests for a while.
+    /// Stops accepting connections, ends all watches, and waits a limited time for running requests.
     pub async fn shutdown(&self) {
         let deadline = tokio::time::Instant::now() + DRAIN_TIMEOUT;
         for (signal, tasks) in [
@@ -229,7 +231,7 @@ impl ApiServer {
     }
 }
 
-/// Hands the server to the parts that were made before it.
+/// Connects the loopback backend to the server and starts the extensions, both of which were created before the server.
 fn connect(core: &Arc<Core>, backend: &Arc<Loopback>, reader: &Arc<CacheReader>) {
     backend.fill(core.clone());
     let host = Arc::new(ExtensionHost {
@@ -252,7 +254,7 @@ async fn bind(address: Option<SocketAddr>) -> Result<Option<TcpListener>, StartE
     }
 }
 
-/// The store with secrets encrypted, where there is a root key's file.
+/// Wraps the store so that Secrets are encrypted, if a root key file is configured.
 async fn with_encryption(
     store: Arc<dyn Store>,
     root_key: Option<&Path>,
@@ -264,7 +266,7 @@ async fn with_encryption(
     Ok((Arc::new(encrypted.clone()), Some(encrypted)))
 }
 
-/// The caches of all kinds, with what the store has, and with what changes from now on.
+/// Loads the caches of all kinds from the store and starts the task that keeps them current.
 async fn start_watch_cache(
     store: &Arc<dyn Store>,
     table: &KindTable,
@@ -283,7 +285,7 @@ async fn start_watch_cache(
     Ok(caches)
 }
 
-/// Serves whoever connects, where there is a listener, and returns its address.
+/// Starts serving connections if there is a listener, and returns its address.
 fn accept(
     listener: Option<Arc<TcpListener>>,
     tls: Option<Arc<rustls::ServerConfig>>,
@@ -301,7 +303,7 @@ fn accept(
     address
 }
 
-/// Configures flow control from the stored objects, and goes on as these change.
+/// Configures flow control from the stored objects, and reconfigures it when they change.
 async fn start_flow_control(
     core: &Arc<Core>,
     backend: &Arc<Loopback>,
@@ -337,7 +339,7 @@ fn maintain(core: &Arc<Core>, tasks: &TaskTracker) {
     }));
 }
 
-/// The built-in kinds, and a registry that has no others yet.
+/// Returns the built-in resources, and a registry that contains only them.
 fn initial_registry(table: &KindTable, caches: &Caches) -> (Vec<Arc<Resource>>, Arc<Registry>) {
     let built_in = snapshot::built_in(table, caches);
     let snapshot = RegistrySnapshot::new(built_in.iter().cloned(), Crds::new());
@@ -371,7 +373,7 @@ fn start_audit(
     Ok(Some(auditor))
 }
 
-/// Serves what CRDs and APIServices add, and goes on as these change.
+/// Starts serving the APIs that CRDs and APIServices add, and follows their changes.
 async fn watch_extensions(
     core: &Arc<Core>,
     backend: &Arc<Loopback>,
@@ -397,7 +399,7 @@ async fn watch_extensions(
     }));
 }
 
-/// Waits until the caches hold all that the store has.
+/// Waits until the caches have caught up with the store.
 async fn synced(caches: &Caches) -> Result<(), StartError> {
     loop {
         match caches.catch_up().await {
@@ -428,7 +430,7 @@ impl StartError {
     }
 }
 
-/// A step of the start, again as long as the store has no majority: it finds it again, or whoever starts this gives up.
+/// Runs a startup step and retries it for as long as the store has no quorum. There is no deadline: quorum returns, or the caller gives up.
 async fn retry_while_unavailable<T>(
     mut step: impl AsyncFnMut() -> Result<T, StartError>,
 ) -> Result<T, StartError> {

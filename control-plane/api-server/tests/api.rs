@@ -190,7 +190,7 @@ async fn pages_of_a_list_show_one_revision() {
 }
 
 #[tokio::test]
-async fn a_list_goes_on_when_its_revision_is_forgotten() {
+async fn a_paginated_list_can_continue_after_its_revision_is_compacted() {
     let server = start().await;
     for i in 0..7 {
         let object = map(&format!("m{i}"), "1");
@@ -295,7 +295,7 @@ async fn deleted_objects_wait_for_their_finalizers_and_pods_for_their_nodes() {
 }
 
 #[tokio::test]
-async fn services_get_addresses_and_ports_and_give_them_back() {
+async fn services_allocate_and_release_addresses_and_ports() {
     let server = start().await;
     let path = "/api/v1/namespaces/default/services";
     let service = |name: &str, kind: &str| {
@@ -366,7 +366,7 @@ fn labelled(name: &str, value: &str) -> Value {
     object
 }
 
-/// Type and object of the next line of a watch; lines of HTTP's chunks are passed over.
+/// Reads the type and object of a watch's next event, skipping the framing lines of HTTP chunks.
 async fn next_event(reader: &mut BufReader<TcpStream>) -> (String, Value) {
     loop {
         let mut line = String::new();
@@ -380,7 +380,7 @@ async fn next_event(reader: &mut BufReader<TcpStream>) -> (String, Value) {
 }
 
 #[tokio::test]
-async fn a_watch_follows_a_selection_and_ends_the_initial_events() {
+async fn a_watch_honors_selectors_and_marks_the_end_of_initial_events() {
     let server = start().await;
     server
         .post(MAPS, &labelled("a", "1"))

@@ -1,8 +1,8 @@
-//! Authentication: who sent a request, by front-proxy headers, client certificate or bearer token; or nobody known.
+//! Authentication: identifies the sender of a request by front-proxy headers, client certificate or bearer token.
 //!
-//! Tried in upstream's order; the first that knows the sender counts. Credentials that none accepts are answered with
-//! 401, no credentials at all make the request anonymous (and RBAC decides what that may see). Impersonation is a second
-//! step, because it needs authorization.
+//! The authenticators are tried in upstream's order, and the first that recognizes the sender decides. Credentials that none accepts get a
+//! 401. A request without credentials is anonymous (and RBAC decides what it may see). Impersonation is a second step, because it needs
+//! authorization.
 //!
 //! Upstream: `pkg/kubeapiserver/authenticator`.
 
@@ -68,7 +68,8 @@ impl Authentication {
         }))
     }
 
-    /// Whose bearer token it is, and for which of `audiences` (empty: the API server's own) it is valid.
+    /// Authenticates a bearer token. Returns its user, and those of `audiences` for which it is valid. Empty `audiences` means the API
+    /// server's own.
     pub async fn token(
         &self,
         token: &str,
@@ -88,7 +89,8 @@ impl Authentication {
         Ok((user, audiences))
     }
 
-    /// A token of no service account. It is for the API server's own audiences, unless the webhook names others.
+    /// Authenticates a token that is not a service account token. It is valid for the API server's own audiences, unless the webhook names
+    /// others.
     async fn other_token(
         &self,
         token: &str,
@@ -162,10 +164,11 @@ impl Authentication {
     }
 }
 
-/// The request's bearer token, if it has one.
+/// Returns the request's bearer token, if it has one.
 ///
 /// # Errors
-/// Where a token stands in a WebSocket's protocols as it must not.
+///
+/// Fails if a token in the WebSocket protocols header is malformed or used incorrectly.
 fn bearer_token(headers: &HeaderMap) -> Result<Option<String>, &'static str> {
     let value = headers.get(AUTHORIZATION).and_then(|v| v.to_str().ok());
     let bearer = value.and_then(|value| {

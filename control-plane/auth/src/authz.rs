@@ -1,7 +1,8 @@
-//! Authorization: the superuser's group, then the configured authorizers (Node and RBAC by default); the first opinion counts.
+//! Authorization: first the superuser group, then the configured authorizers (Node and RBAC by default). The first that has an opinion
+//! decides.
 //!
-//! Only webhooks make a caller wait. `AccessQuery` is upstream's `authorizer.Attributes` (review kinds and checks inside
-//! the server ask with verbs that no URL has); the pipeline's [`RequestInfo`] is turned into one.
+//! Only webhooks make a caller wait. `AccessQuery` is upstream's `authorizer.Attributes` (review kinds and checks inside the server use
+//! verbs that no URL has). The pipeline's [`RequestInfo`] is converted to an `AccessQuery`.
 //!
 //! Upstream: `pkg/kubeapiserver/authorizer`.
 
@@ -31,26 +32,26 @@ pub use self::configuration::AuthorizationConfiguration;
 pub use self::node::node_name;
 pub use self::webhook::WebhookAuthorizer;
 
-/// Threads that may wait for a webhook at once.
+/// Limits the number of threads that block on an authorization webhook at once.
 static BLOCKED_THREADS: Semaphore = Semaphore::const_new(128);
 
 /// The group that may do everything.
 pub const SUPERUSERS: &str = "system:masters";
 
-/// What someone wants to do, in the terms of `SubjectAccessReview`.
+/// The action that a user wants to perform, in the terms of `SubjectAccessReview`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AccessQuery<'a> {
     pub verb: &'a str,
-    /// Whether it is about a resource; otherwise only `verb` and `path` count.
+    /// Whether this is a resource request. If not, only `verb` and `path` are used.
     pub is_resource: bool,
     pub group: &'a str,
     pub version: &'a str,
-    /// Plural.
+    /// The resource's plural name.
     pub resource: &'a str,
     pub subresource: &'a str,
-    /// Empty for cluster-scoped requests and those over all namespaces.
+    /// The namespace, which is empty for cluster-scoped requests and for requests across all namespaces.
     pub namespace: &'a str,
-    /// Empty for requests over all names.
+    /// The object's name, which is empty for requests on a collection.
     pub name: &'a str,
     pub path: &'a str,
     /// The field selector of a list or watch; empty if there is none.
@@ -105,7 +106,7 @@ impl Authorization {
         &self.rbac
     }
 
-    /// The first opinion, or why there is none; reasons are joined as upstream joins them.
+    /// Returns the decision of the first authorizer that has an opinion. If none has, their reasons are joined as upstream joins them.
     pub async fn decide_async(&self, user: &UserInfo, query: &AccessQuery<'_>) -> Decision {
         if user.is_in_group(SUPERUSERS) {
             return Decision::allow("");
@@ -126,18 +127,18 @@ impl Authorization {
         Decision::no_opinion(reasons.join("\n"))
     }
 
-    /// The same for callers that cannot await, such as CEL expressions. While a webhook is asked the thread blocks, and its
-    /// other tasks move to another one (docs/adr/0083).
+    /// Blocking variant of `decide_async` for callers that cannot await, such as CEL expressions. While a webhook is called, the thread
+    /// blocks and its other tasks move to another thread (docs/adr/0083).
     pub fn decide(&self, user: &UserInfo, query: &AccessQuery<'_>) -> Decision {
         block_on(self.decide_async(user, query))
     }
 
-    /// `Ok` or upstream's 403.
+    /// Returns `Ok` if the query is allowed, and upstream's 403 otherwise.
     pub fn require(&self, user: &UserInfo, query: &AccessQuery<'_>) -> Result<(), Status> {
         outcome(user, query, &self.decide(user, query))
     }
 
-    /// `Ok`, or the 403 of the first query that is not allowed.
+    /// Returns `Ok` if all queries are allowed, and otherwise the 403 of the first that is not.
     pub(crate) async fn require_all(
         &self,
         user: &UserInfo,
@@ -225,7 +226,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_blocked_check_holds_no_seat() {
+    async fn a_check_blocked_on_a_webhook_releases_its_flow_control_seat() {
         let pool = Arc::new(flow_control::WorkerSeats::new(1, 10));
         let seats = pool.enter().await.expect("the only seat");
         let other = tokio::spawn(async move { pool.enter().await.is_ok() });

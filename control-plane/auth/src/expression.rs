@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_may_be_escaped_at_any_depth() {
+    fn field_names_may_be_escaped_at_any_depth() {
         let input = json!({"act-as": null, "a.io": {"namespace": [{"b/c": 1}]}, "extra": {"a.io/b": ["c"]}});
         for (variable, text) in [
             (

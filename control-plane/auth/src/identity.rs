@@ -1,7 +1,7 @@
-//! Who is asking, and whether they may: the two questions of security, as interfaces.
+//! The interfaces of authentication (who is asking) and authorization (whether they may).
 //!
-//! The pipeline asks them; the implementations (certificates, tokens, RBAC) are behind these traits, so that the
-//! pipeline knows no mechanism and no mechanism knows HTTP serving.
+//! The pipeline calls these traits, and the implementations (certificates, tokens, RBAC) are behind them. So the pipeline knows no
+//! mechanism, and no mechanism knows HTTP serving.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/authentication/user`, `staging/src/k8s.io/apiserver/pkg/authorization/authorizer`.
 
@@ -15,7 +15,7 @@ use rustls::pki_types::CertificateDer;
 
 use crate::request_info::RequestInfo;
 
-/// A user, as authentication found it.
+/// An authenticated user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserInfo {
     pub name: String,
@@ -37,8 +37,8 @@ pub struct PeerCertificates(pub Arc<[CertificateDer<'static>]>);
 /// Finds out who sent a request.
 #[async_trait]
 pub trait Authenticator: Send + Sync + 'static {
-    /// `None` where the request carries no credentials that this authenticator knows; an error where it carries bad
-    /// ones.
+    /// Returns the request's user, or `None` if the request has no credentials that this authenticator recognizes. Invalid credentials are
+    /// an error.
     async fn authenticate(
         &self,
         headers: &HeaderMap,
@@ -47,20 +47,20 @@ pub trait Authenticator: Send + Sync + 'static {
     ) -> Result<Option<UserInfo>, Status>;
 }
 
-/// What an authorizer says.
+/// The verdict of an authorizer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Allow,
     Deny,
-    /// Ask the next one; nobody's opinion is a denial.
+    /// Defers to the next authorizer. If no authorizer has an opinion, the request is denied.
     NoOpinion,
 }
 
-/// What an authorizer says, and why.
+/// The verdict of an authorizer, with its reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
     pub verdict: Verdict,
-    /// For the response's message and the audit log; may be empty.
+    /// The reason, for the response's message and the audit log. May be empty.
     pub reason: String,
 }
 
@@ -94,7 +94,7 @@ impl Decision {
 /// Decides whether a user may do what a request asks.
 #[async_trait]
 pub trait Authorizer: Send + Sync + 'static {
-    /// Blocks while a webhook is asked: for further checks of a request that is already authorized.
+    /// Authorizes synchronously, blocking while a webhook is called. Meant for further checks of a request that is already authorized.
     fn authorize(&self, user: &UserInfo, info: &RequestInfo) -> Decision;
 
     async fn authorize_async(&self, user: &UserInfo, info: &RequestInfo) -> Decision {
@@ -105,10 +105,11 @@ pub trait Authorizer: Send + Sync + 'static {
 /// Acting as someone else (`kubectl --as`).
 #[async_trait]
 pub trait Impersonation: Send + Sync + 'static {
-    /// The user that the headers ask to be for a request; `None` where they do not ask.
+    /// Returns the user that the headers ask to impersonate, or `None` if they ask for no impersonation.
     ///
     /// # Errors
-    /// 403 where `user` may not.
+    ///
+    /// Returns 403 if `user` lacks the permission.
     async fn impersonate(
         &self,
         user: &UserInfo,

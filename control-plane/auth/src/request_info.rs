@@ -1,7 +1,7 @@
-//! What a request asks for: the URL, parsed once, in the terms that authorization and the verbs use.
+//! The attributes of a request: its URL, parsed once, in the terms that authorization and the request handlers use.
 //!
-//! The rules are those of Kubernetes' API conventions: `/api/v1/...` and `/apis/GROUP/VERSION/...` are resource
-//! requests, anything else is a path. Knows no table of kinds.
+//! The rules are those of Kubernetes' API conventions: `/api/v1/...` and `/apis/GROUP/VERSION/...` are resource requests, and anything else
+//! is a non-resource path. Knows no table of kinds.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/request/requestinfo.go`.
 
@@ -10,7 +10,7 @@ use std::borrow::Cow;
 use api_machinery::FieldSelector;
 use http::Method;
 
-/// What a request asks for.
+/// The attributes of a request, parsed from its method and URL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequestInfo {
     /// The path, not decoded.
@@ -22,13 +22,13 @@ pub struct RequestInfo {
     pub is_resource: bool,
     pub group: String,
     pub version: String,
-    /// Empty for cluster-scoped requests and for those over all namespaces.
+    /// The namespace, which is empty for cluster-scoped requests and for requests across all namespaces.
     pub namespace: String,
-    /// Plural, lower case.
+    /// The resource's plural name, in lower case.
     pub resource: String,
     pub subresource: String,
     pub name: String,
-    /// What follows the subresource (the path of a proxy request), with its leading slash; empty if nothing does.
+    /// The part of the path after the subresource (the path of a proxy request), with its leading slash. Empty if there is none.
     pub rest: String,
     /// The field selector of a list or watch, as it was sent: authorizers may allow only a part of a resource.
     pub field_selector: String,
@@ -43,7 +43,7 @@ pub struct RequestInfo {
 const NAMESPACE_SUBRESOURCES: [&str; 2] = ["status", "finalize"];
 
 impl RequestInfo {
-    /// `query` is the raw query string; only `watch` and a `metadata.name` field selector matter here.
+    /// Parses a request's method and path. Of the raw `query` string, only `watch` and a `metadata.name` field selector matter here.
     pub fn parse(method: &Method, path: &str, query: &str) -> Self {
         let mut info = Self {
             path: path.to_owned(),
@@ -134,7 +134,7 @@ impl RequestInfo {
         }
     }
 
-    /// Whether it changes nothing.
+    /// Returns whether the request's verb changes nothing.
     pub fn is_read_only(&self) -> bool {
         matches!(self.verb, "get" | "list" | "watch" | "head" | "options")
     }
@@ -203,7 +203,7 @@ fn decode_form(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// Percent-decoding; what is no valid escape stays as it is.
+/// Percent-decodes `text`. Invalid escapes are left unchanged.
 pub fn decode(text: &str) -> Cow<'_, str> {
     if !text.contains('%') {
         return Cow::Borrowed(text);
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_are_understood() {
+    fn urls_are_parsed_into_request_attributes() {
         check(
             "GET",
             "/api/v1/namespaces/a/pods/b/status",

@@ -1,7 +1,7 @@
-//! Service-account tokens: issuing bound ones (`serviceaccounts/token`), checking them, and the documents by which others
-//! can check them (OpenID discovery).
+//! Service account tokens: issuing bound tokens (`serviceaccounts/token`), verifying them, and the documents with which other parties can
+//! verify them (OpenID discovery).
 //!
-//! A token is valid while its signature and time are, and while what it is bound to exists. Knows nothing of HTTP.
+//! A token is valid while its signature and times are valid and the objects that it is bound to exist. Knows nothing of HTTP.
 //!
 //! Upstream: `pkg/serviceaccount`.
 

@@ -10,17 +10,17 @@ use crate::program::Program;
 use crate::schema::Schema;
 use crate::value::{Library, Value, from_json};
 
-/// What one evaluation may cost: some tenth of a second.
+/// The cost limit of one evaluation, which corresponds to about a tenth of a second.
 pub const LIMIT_PER_EVALUATION: u64 = 1_000_000;
-/// What all rules of an object, or all expressions of a policy's binding, may cost together.
+/// The total cost limit of all rules of an object, or of all expressions of a policy's binding.
 pub const LIMIT_PER_OBJECT: u64 = 10_000_000;
-/// What the match conditions of one webhook or policy may cost together.
+/// The total cost limit of the match conditions of one webhook or policy.
 pub const LIMIT_OF_MATCH_CONDITIONS: u64 = 2_500_000;
 
-/// The steps of all evaluations that share a budget: about two seconds. They count the work that upstream's costs leave out.
+/// The step limit of all evaluations that share a budget: about two seconds. Steps count the work that upstream's costs leave out.
 const STEPS_PER_BUDGET: u64 = 400_000_000;
 
-/// What is left for several evaluations together.
+/// The remaining cost budget that several evaluations share.
 #[derive(Debug)]
 pub struct Budget {
     left: u64,
@@ -73,7 +73,7 @@ pub struct Activation<'v> {
     composed: Vec<Composed<'v>>,
 }
 
-/// A variable of a policy: an expression that is evaluated when it is first needed, and once.
+/// A variable of a policy: an expression that is evaluated lazily and at most once.
 struct Composed<'v> {
     name: &'v str,
     program: &'v Program,
@@ -92,7 +92,7 @@ impl<'v> Activation<'v> {
         self
     }
 
-    /// JSON, as its schema describes it. Where it is something else, using the variable is an error.
+    /// Adds a variable whose value is `json`, typed by `schema`. If the JSON does not match the schema, using the variable is an error.
     #[must_use]
     pub fn json(
         mut self,
@@ -104,7 +104,7 @@ impl<'v> Activation<'v> {
         self
     }
 
-    /// `authorizer`, and `authorizer.requestResource` for what the request is about.
+    /// Adds the variable `authorizer`, and `authorizer.requestResource` for the request's resource.
     #[must_use]
     pub fn authorizer(
         mut self,
@@ -124,7 +124,7 @@ impl<'v> Activation<'v> {
         self
     }
 
-    /// `variables`: each is evaluated when it is first used, with the variables of this activation.
+    /// Adds a policy's `variables`. Each is evaluated on first use, with the variables of this activation.
     #[must_use]
     pub fn variables(
         mut self,
@@ -154,7 +154,8 @@ impl<'v> Activation<'v> {
         self.composed.iter().any(|variable| variable.name == name)
     }
 
-    /// A variable of the policy. `base` is where the stack was when the first evaluation began.
+    /// Returns the value of a policy's variable, evaluating it on first use. `base` is the stack address at which the outermost evaluation
+    /// began.
     pub(crate) fn composed(
         &self,
         name: &str,

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use crate::environment::Environment;
 use crate::types::{LibraryType, Type};
 
-/// Which variables there are beside `object`, `oldObject`, `namespaceObject` and `request`.
+/// The optional variables that are declared besides `object`, `oldObject`, `namespaceObject` and `request`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AdmissionVariables {
-    /// `params`: the policy has a kind of parameters.
+    /// Whether `params` is declared, because the policy has a `paramKind`.
     pub params: bool,
-    /// `authorizer` and `authorizer.requestResource`.
+    /// Whether `authorizer` and `authorizer.requestResource` are declared.
     pub authorizer: bool,
 }
 
@@ -69,7 +69,7 @@ fn request() -> Type<'static> {
     )
 }
 
-/// A namespace without what nobody should decide by, such as its managed fields.
+/// Returns the type of `namespaceObject`, which omits fields that policies should not depend on, such as the managed fields.
 fn namespace() -> Type<'static> {
     let labels = || Type::map(Type::String, Type::String);
     let names = [
@@ -126,7 +126,7 @@ impl Environment<'_> {
 }
 
 impl<'s> Environment<'s> {
-    /// Declares `variables` with these fields: what a policy has named so far, and the types of it.
+    /// Declares `variables` with the names and types of the variables that a policy has defined so far.
     #[must_use]
     pub fn composed(self, fields: &[(Arc<str>, Type<'static>)]) -> Environment<'s> {
         let kind = Type::object("kubernetes.variables", fields.iter().cloned());
@@ -135,7 +135,8 @@ impl<'s> Environment<'s> {
 }
 
 impl Type<'_> {
-    /// The type that others see when an expression has got a name. What only a library or a schema knows is `dyn` to them.
+    /// Returns the type that other expressions see for a policy variable of this type. Types that only a library or a schema knows become
+    /// `dyn`.
     pub fn named_elsewhere(&self) -> Type<'static> {
         match self {
             Type::Null => Type::Null,

@@ -1,10 +1,10 @@
-//! Expressions as trees. Macros such as `all` and `map` are nodes of their own, not what upstream expands them to.
+//! The syntax tree of expressions. Macros such as `all` and `map` are nodes of their own, rather than being expanded as in upstream.
 //!
 //! Upstream: `vendor/github.com/google/cel-go/common/ast`.
 
 use crate::value::Value;
 
-/// Names a node; its position in the source and its type are found by it.
+/// The ID of a syntax node, by which its source position and its type are looked up.
 pub(crate) type Id = u32;
 
 #[derive(Debug)]
@@ -15,7 +15,7 @@ pub(crate) struct Expression {
 
 #[derive(Debug)]
 pub(crate) enum Kind {
-    /// Where a syntax error was reported.
+    /// A placeholder for a node at which a syntax error was reported.
     Missing,
     Literal(Value<'static>),
     Name(String),
@@ -50,7 +50,7 @@ pub(crate) enum Kind {
     Bind(Box<Bind>),
 }
 
-/// An item of a list; `?item` is left out where it is none.
+/// An item of a list literal. An optional item, `?item`, is omitted if it has no value.
 #[derive(Debug)]
 pub(crate) struct Item {
     pub(crate) value: Expression,
@@ -72,17 +72,17 @@ pub(crate) struct Field {
     pub(crate) optional: bool,
 }
 
-/// Goes through a list or a map.
+/// A comprehension macro, which iterates over a list or a map.
 #[derive(Debug)]
 pub(crate) struct Fold {
     pub(crate) range: Expression,
-    /// The variable for an item or a key; where there are two, for its position or its key.
+    /// The name of the first iteration variable. Alone, it holds the item or key. With a second variable, it holds the index or key.
     pub(crate) first: String,
     pub(crate) second: Option<String>,
     pub(crate) kind: FoldKind,
-    /// Which elements take part.
+    /// The condition that selects the elements to process.
     pub(crate) filter: Option<Expression>,
-    /// The condition, or what an element becomes.
+    /// The expression evaluated for each element: a predicate or a transformation.
     pub(crate) step: Expression,
 }
 
@@ -93,15 +93,15 @@ pub(crate) enum FoldKind {
     ExistsOne,
     /// `map`, `transformList`.
     List,
-    /// `filter`: the elements themselves.
+    /// `filter`: the result holds the selected elements unchanged.
     Filter,
-    /// `transformMap`: keys stay.
+    /// `transformMap`: the result keeps the keys and has new values.
     Map,
-    /// `transformMapEntry`: the step is a map with new entries.
+    /// `transformMapEntry`: the step yields a map of new entries.
     Entries,
 }
 
-/// Gives a value a name and goes on with it.
+/// A macro that binds a value to a name and evaluates a body with it.
 #[derive(Debug)]
 pub(crate) struct Bind {
     pub(crate) target: Expression,
@@ -112,12 +112,12 @@ pub(crate) struct Bind {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BindKind {
-    /// `optMap`: the body's value becomes optional.
+    /// `optMap`: the body's value is wrapped in an optional.
     Map,
-    /// `optFlatMap`: it is optional already.
+    /// `optFlatMap`: the body's value is already an optional.
     FlatMap,
-    /// `sortBy`: the list in the order of the body's values.
+    /// `sortBy`: the list is sorted by the body's value for each item.
     Sort,
-    /// `cel.bind`: any value.
+    /// `cel.bind`: binds any value to a name.
     Let,
 }

@@ -1,19 +1,19 @@
-//! What expressions ask an authorizer: `authorizer.group('apps').resource('deployments').check('get').allowed()`.
+//! Authorization checks in expressions, such as `authorizer.group('apps').resource('deployments').check('get').allowed()`.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/cel/library/authz.go`.
 
 use std::fmt;
 use std::sync::Arc;
 
-/// Decides what a user may do. Whoever evaluates expressions with `authorizer` in them implements it.
+/// Decides what a user may do. Callers that evaluate expressions with the variable `authorizer` implement it.
 pub trait Authorizer: Send + Sync {
     fn authorize(&self, question: &AccessRequest<'_>) -> Decision;
 }
 
-/// May a user do this?
+/// An authorization check that an expression performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccessRequest<'q> {
-    /// Namespace and name of the service account that is asked about; none for the user of the request.
+    /// The namespace and name of the service account to check, or `None` for the user of the request.
     pub service_account: Option<(&'q str, &'q str)>,
     pub verb: &'q str,
     pub target: Target<'q>,
@@ -26,7 +26,7 @@ pub enum Target<'q> {
     Resource(&'q ResourceTarget),
 }
 
-/// A resource, as far as an expression has named it. What is not named is empty.
+/// The resource of an authorization check. Fields that the expression has not set are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResourceTarget {
     pub group: String,
@@ -34,7 +34,7 @@ pub struct ResourceTarget {
     pub subresource: String,
     pub namespace: String,
     pub name: String,
-    /// As text: what cannot be parsed restricts nothing.
+    /// The field selector as text. A selector that cannot be parsed restricts nothing.
     pub field_selector: String,
     pub label_selector: String,
 }
@@ -46,7 +46,7 @@ pub struct Decision {
     pub error: Option<String>,
 }
 
-/// A question that is being put together.
+/// An authorization check that an expression is still building.
 #[derive(Clone)]
 pub struct Authorization<'v> {
     pub(crate) authorizer: &'v dyn Authorizer,
@@ -69,7 +69,7 @@ impl fmt::Debug for Authorization<'_> {
 }
 
 impl<'v> Authorization<'v> {
-    /// `authorizer`.
+    /// Creates the value of the variable `authorizer`.
     pub(crate) fn new(authorizer: &'v dyn Authorizer) -> Authorization<'v> {
         Authorization {
             authorizer,
@@ -78,7 +78,7 @@ impl<'v> Authorization<'v> {
         }
     }
 
-    /// `authorizer.requestResource`.
+    /// Creates the value of `authorizer.requestResource`.
     pub(crate) fn of_resource(
         authorizer: &'v dyn Authorizer,
         resource: ResourceTarget,
@@ -102,7 +102,7 @@ impl<'v> Authorization<'v> {
         }
     }
 
-    /// The result. None where the question is not complete.
+    /// Performs the authorization check for `verb`. Returns `None` if the check is incomplete.
     pub(crate) fn check(&self, verb: &str) -> Option<Decision> {
         let target = match &self.step {
             Step::Path(path) => Target::Path(path),

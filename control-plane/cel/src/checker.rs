@@ -1,4 +1,4 @@
-//! Finds the type of every part of an expression, and what does not fit together.
+//! The type checker: infers the type of every part of an expression and reports mismatches.
 //!
 //! Upstream: `vendor/github.com/google/cel-go/checker`.
 
@@ -18,12 +18,12 @@ mod unify;
 
 use unify::{Unifier, is_as_general};
 
-/// An expression without mistakes, whose parts have types.
+/// A type-checked expression, with the type of each node.
 pub struct Checked<'s> {
     pub(crate) expression: Expression,
     root: Option<&'s dyn Schema>,
     types: Vec<Type<'s>>,
-    /// For each call, the overloads by which it may be meant, by their position in the function's row.
+    /// The candidate overloads of each call, as indices into the function's list of overloads.
     overloads: Vec<Vec<u8>>,
     variables: HashSet<String>,
 }
@@ -39,7 +39,7 @@ impl<'s> Checked<'s> {
         self.variables.contains(variable)
     }
 
-    /// What an evaluation can cost, by the sizes that the rule's schema allows.
+    /// Returns the estimated cost range of an evaluation, based on the sizes that the rule's schema allows.
     pub fn cost(&self) -> Range {
         estimate(self, self.root)
     }
@@ -60,12 +60,12 @@ struct Checker<'e, 's, 'i, 't> {
     unifier: Unifier<'s>,
     types: Vec<Type<'s>>,
     overloads: Vec<Vec<u8>>,
-    /// Names that macros give, the innermost last.
+    /// The local variables that macros have bound, innermost last.
     locals: Vec<(String, Type<'s>)>,
     variables: HashSet<String>,
 }
 
-/// Checks an expression. What is wrong is reported to the source.
+/// Type-checks an expression, and reports errors to `source`.
 pub(crate) fn check<'s>(
     parsed: Parsed,
     environment: &Environment<'s>,
@@ -107,7 +107,7 @@ pub(crate) fn check<'s>(
     }
 }
 
-/// `a.b.c` as one name, for variables and functions whose names have points.
+/// Returns `a.b.c` as one qualified name, for variables and functions whose names contain dots.
 fn dotted(expression: &Expression) -> Option<String> {
     match &expression.kind {
         Kind::Name(name) => Some(name.clone()),
@@ -333,7 +333,7 @@ impl<'s> Checker<'_, 's, '_, '_> {
         Type::Error
     }
 
-    /// Finds the overloads by which a call can be meant. Where they give different types, the result is `dyn`.
+    /// Resolves the candidate overloads of a call and returns its result type, which is `dyn` if the candidates' types differ.
     fn resolve(
         &mut self,
         id: Id,
@@ -372,7 +372,7 @@ impl<'s> Checker<'_, 's, '_, '_> {
         }
     }
 
-    /// The type of `?item`: what the optional value holds.
+    /// Returns the type of a literal's element. For an optional element, `?item`, this is the type that the optional holds.
     fn unwrapped(&mut self, id: Id, kind: Type<'s>, optional: bool) -> Type<'s> {
         match kind {
             Type::Optional(inner) if optional => (*inner).clone(),
@@ -384,7 +384,7 @@ impl<'s> Checker<'_, 's, '_, '_> {
         }
     }
 
-    /// What both types are, or `dyn`.
+    /// Returns the more general of two compatible types, or `dyn` if they are incompatible.
     fn join(&mut self, one: Option<Type<'s>>, other: Type<'s>) -> Option<Type<'s>> {
         let Some(one) = one else {
             return Some(other);
@@ -456,7 +456,7 @@ impl<'s> Checker<'_, 's, '_, '_> {
         kind
     }
 
-    /// The types of what a fold goes through: positions or keys, and values.
+    /// Returns the types that a comprehension iterates over: that of the indices or keys, and that of the values.
     fn elements(&mut self, fold: &Fold, range: &Type<'s>) -> (Type<'s>, Type<'s>) {
         match self.unifier.settled(range, false) {
             Type::List(items) => (Type::Int, (*items).clone()),

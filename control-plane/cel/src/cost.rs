@@ -1,6 +1,6 @@
-//! What a call costs when it has run. The costs are upstream's: they decide which expressions are stopped.
+//! The runtime cost of calls. The costs are upstream's, because they decide which expressions are stopped.
 //!
-//! `estimate` says the same of calls that have not run.
+//! `estimate` computes the same costs statically.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/cel/library/cost.go`.
 
@@ -8,9 +8,9 @@ use crate::cost_tracker::CostTracker;
 use crate::error::Error;
 use crate::value::{Library, Value};
 
-/// Reading or writing ten characters costs one.
+/// The cost of reading or writing one character: ten characters cost one unit.
 pub(crate) const READ: f64 = 0.1;
-/// Four characters of a pattern are taken for one step of it.
+/// The cost factor for one character of a regular expression: four characters count as one step of matching.
 pub(crate) const PATTERN: f64 = 0.25;
 pub(crate) const NEW_LIST: u64 = 10;
 pub(crate) const NEW_MAP: u64 = 30;
@@ -21,36 +21,36 @@ pub(crate) const NEW_MESSAGE: u64 = 40;
 pub(crate) enum CostRule {
     Fixed(u64),
     Add,
-    /// `==`, `<` and their like.
+    /// The cost of comparison operators such as `==` and `<`.
     Compare,
     In,
     ToBytes,
     ToString,
-    /// `startsWith`, `endsWith`.
+    /// The cost of reading the argument, as in `startsWith` and `endsWith`.
     ReadArgument,
     Contains,
     Match,
     Format,
     Quote,
-    /// Reads its first argument.
+    /// The cost of reading the function's first argument.
     ReadFirst,
     ReadTwice,
-    /// Reads the text that it is called on, and gives one as long.
+    /// The cost of reading the receiver string and producing one of the same length.
     Rewrite,
     Replace,
     Split,
     Join,
-    /// Looks at every element.
+    /// The cost of visiting every element.
     Elements,
     Selector,
     Address,
     HoldsAddress,
     HoldsNetwork,
     Validate,
-    /// Makes a list.
+    /// The cost of building a new list.
     NewList,
     Flatten,
-    /// Compares each element with each.
+    /// The cost of comparing every element with every other.
     Pairs,
     Sets(u64),
 }
@@ -72,7 +72,7 @@ fn is_text(value: &Value<'_>) -> bool {
     matches!(value, Value::String(_) | Value::Bytes(_))
 }
 
-/// What a call has cost.
+/// Returns the actual cost of a completed call.
 pub(crate) fn cost_rule(
     cost_rule: CostRule,
     arguments: &[Value<'_>],
@@ -142,7 +142,7 @@ pub(crate) fn cost_rule(
     })
 }
 
-/// The cost of looking for an address in a network.
+/// Returns the cost of checking whether a CIDR contains an address.
 fn holding(arguments: &[Value<'_>]) -> u64 {
     let [network, part] = arguments else {
         return 0;
@@ -154,7 +154,7 @@ fn holding(arguments: &[Value<'_>]) -> u64 {
     read(network.size() * 2, READ) + parsed
 }
 
-/// The cost of comparing each element of a list with each.
+/// Returns the cost of comparing every element of a list with every other.
 fn pairs(list: &Value<'_>) -> Result<u64, Error> {
     let first = match list {
         Value::List(list) => list.get(0).transpose()?,
@@ -169,7 +169,7 @@ fn pairs(list: &Value<'_>) -> Result<u64, Error> {
     Ok(((pairs as f64 * factor) as u64).saturating_add(1 + NEW_LIST))
 }
 
-/// What it costs to look at all that a value holds.
+/// Returns the cost of traversing everything that a value contains.
 fn traversal(value: &Value<'_>, tracker: &mut CostTracker) -> Result<u64, Error> {
     tracker.step(1)?;
     Ok(match value {

@@ -1,19 +1,19 @@
-//! What an evaluation has cost so far, and where it must stop.
+//! Tracks the cost of an evaluation and enforces its limits.
 //!
-//! Cost is counted as upstream counts it. Steps are ours: they bound what upstream's costs leave out, such as comparing lists
-//! whose items are the same list a thousand times.
+//! Cost is counted as upstream counts it. Steps are an additional measure that bounds the work that upstream's costs leave out, such as
+//! comparing lists whose items are the same list a thousand times.
 //!
 //! Upstream: `vendor/github.com/google/cel-go/interpreter/runtimecost.go`.
 
 use crate::error::{Error, ErrorKind};
 
-/// Some 5 ns each.
+/// The maximum number of steps in one evaluation. A step takes about 5 ns.
 const MAX_STEPS: u64 = 20_000_000;
 
-/// What a value in a new list counts for: most of it is the memory that it takes.
+/// The steps charged for each value in a new list, mostly for the memory that it takes.
 const STEPS_PER_VALUE: usize = 8;
 
-/// Bytes of one text that an expression may make.
+/// The maximum size of one string that an expression may build, in bytes.
 const MAX_TEXT: usize = 10 << 20;
 
 pub(crate) struct CostTracker {
@@ -57,12 +57,12 @@ impl CostTracker {
         Ok(())
     }
 
-    /// Asked before so many values are put into a new list.
+    /// Charges for `count` values before they are put into a new list.
     pub(crate) fn values(&mut self, count: usize) -> Result<(), Error> {
         self.step(count.saturating_mul(STEPS_PER_VALUE))
     }
 
-    /// Asked before something is made that costs so much.
+    /// Checks that `cost` is still affordable, before the work is done.
     pub(crate) fn afford(&self, cost: u64) -> Result<(), Error> {
         if self.cost.saturating_add(cost) > self.limit.min(MAX_STEPS) {
             return Err(exceeded());
@@ -70,7 +70,7 @@ impl CostTracker {
         Ok(())
     }
 
-    /// Asked before a text of this length is made.
+    /// Checks the limits for a string of this length before it is built.
     pub(crate) fn text(&mut self, length: usize) -> Result<(), Error> {
         if length > MAX_TEXT {
             return Err(exceeded());

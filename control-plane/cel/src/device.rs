@@ -1,4 +1,4 @@
-//! The variable that selectors of devices read (`resource.k8s.io`), and how large the parts of a device can be.
+//! The variable `device` of device selectors (`resource.k8s.io`), and the size limits of its parts.
 //!
 //! Upstream: `staging/src/k8s.io/dynamic-resource-allocation/cel`.
 
@@ -17,11 +17,12 @@ use crate::value::{Key, Library, Map, OwnedMap, Value};
 const DOMAIN_BYTES: i64 = 63;
 const IDENTIFIER_BYTES: i64 = 32;
 const VALUE_BYTES: i64 = 64;
-/// Entries of each map.
+/// The maximum number of entries in each map of a device.
 const ENTRIES: i64 = 32;
 
 impl Environment<'_> {
-    /// `device` with its driver, its attributes and its capacities by domain and name. Expressions may use `cel.bind()`.
+    /// Returns the environment of device selectors. It declares `device` with its driver, and its attributes and capacities by domain and
+    /// name. Expressions may use `cel.bind()`.
     pub fn device() -> Environment<'static> {
         let by_name = |value| Type::map(Type::String, Type::map(Type::String, value));
         let fields = [
@@ -48,10 +49,11 @@ pub enum DeviceValue<'v> {
     Quantity(Quantity),
 }
 
-/// The value of the variable `device`. Names without a domain are in the driver's.
+/// Builds the value of the variable `device`. Names without a domain belong to the driver's domain.
 ///
 /// # Errors
-/// A version is malformed.
+///
+/// Fails if a version is malformed.
 pub fn device_value<'v>(
     driver: &'v str,
     allow_multiple_allocations: bool,
@@ -71,7 +73,7 @@ pub fn device_value<'v>(
     Ok(Value::Map(OwnedMap::from(fields).into()))
 }
 
-/// A domain of which the device has nothing is an empty map.
+/// Groups attributes or capacities by domain. Looking up a domain in which the device has nothing yields an empty map.
 fn by_domain<'v>(driver: &str, values: &[(&str, DeviceValue<'v>)]) -> Result<Value<'v>, Error> {
     let mut domains = BTreeMap::<&str, OwnedMap<'v>>::new();
     for (name, value) in values {
@@ -96,7 +98,7 @@ fn by_domain<'v>(driver: &str, values: &[(&str, DeviceValue<'v>)]) -> Result<Val
     Ok(Value::Map(Map::with_default(domains.collect(), empty)))
 }
 
-/// A part of a device. Only sizes are asked of it.
+/// A part of a device, used as a schema only to provide size limits for cost estimation.
 enum Part {
     Device,
     Driver,
@@ -160,7 +162,7 @@ mod tests {
     use crate::{Activation, Budget, LIMIT_PER_OBJECT};
 
     #[test]
-    fn devices_are_chosen() {
+    fn device_selectors_evaluate_attributes_and_capacities() {
         let attributes = [
             ("gpu/model", DeviceValue::String("x")),
             ("gpu/cores", DeviceValue::Int(4)),
@@ -211,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_bound_for_devices_alone() {
+    fn cel_bind_is_available_only_in_device_selectors() {
         let issues = Environment::new().check("cel.bind(a, 1, a) == 1");
         assert!(issues.is_err());
         let issues = Environment::device().check("cel.bind(1, 1, 1) == 1").err();

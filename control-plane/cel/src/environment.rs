@@ -1,4 +1,4 @@
-//! What expressions may use: variables and their types.
+//! The environment of an expression: its variables and their types.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/cel/environment`.
 
@@ -10,11 +10,11 @@ use crate::schema::Schema;
 use crate::source::{Issues, Source};
 use crate::types::Type;
 
-/// The variables of an expression, by name and type. Functions are always the same ones: Kubernetes 1.36's.
+/// The variables of an expression, by name and type. The functions are always those of Kubernetes 1.36.
 #[derive(Clone, Default)]
 pub struct Environment<'s> {
     variables: Vec<(Arc<str>, Type<'s>)>,
-    /// What sizes are known by.
+    /// The schema that provides the sizes for cost estimation.
     root: Option<&'s dyn Schema>,
     patches: bool,
     bindings: bool,
@@ -25,8 +25,9 @@ impl<'s> Environment<'s> {
         Environment::default()
     }
 
-    /// For a rule in a schema: `self` and `oldSelf` are values of it; with `optional_old_self` the latter is an optional one.
-    /// For the root of a resource, give the schema as a [`Resource`](crate::Resource). None where a schema has no type.
+    /// Returns the environment of a validation rule, in which `self` and `oldSelf` have the type of `schema`, or `None` if the schema has
+    /// no type. With `optional_old_self`, `oldSelf` is an optional. For the root of a resource, pass the schema as a
+    /// [`Resource`](crate::Resource).
     pub fn for_rule(schema: &'s dyn Schema, optional_old_self: bool) -> Option<Environment<'s>> {
         let own = Type::of(schema)?;
         let old = if optional_old_self {
@@ -41,7 +42,7 @@ impl<'s> Environment<'s> {
         Some(environment.variable("self", own).variable("oldSelf", old))
     }
 
-    /// Adds a variable. Its name may have points in it. A later one of the same name takes its place.
+    /// Adds a variable, whose name may contain dots. It replaces an earlier variable of the same name.
     #[must_use]
     pub fn variable(mut self, name: &str, kind: Type<'s>) -> Environment<'s> {
         self.variables.retain(|(present, _)| **present != *name);
@@ -49,28 +50,28 @@ impl<'s> Environment<'s> {
         self
     }
 
-    /// Lets expressions write what mutations consist of: `Object{…}`, `Object.spec{…}` and `JSONPatch{…}`.
+    /// Enables the types that mutations construct: `Object{…}`, `Object.spec{…}` and `JSONPatch{…}`.
     #[must_use]
     pub fn with_patches(mut self) -> Environment<'s> {
         self.patches = true;
         self
     }
 
-    /// Lets expressions name a part of themselves: `cel.bind(name, value, body)`.
+    /// Enables local bindings: `cel.bind(name, value, body)`.
     #[must_use]
     pub(crate) fn with_bindings(mut self) -> Environment<'s> {
         self.bindings = true;
         self
     }
 
-    /// Says how large the parts of the one variable can be.
+    /// Sets the schema that bounds the sizes of the single variable's parts, for cost estimation.
     #[must_use]
     pub(crate) fn with_sizes(mut self, root: &'s dyn Schema) -> Environment<'s> {
         self.root = Some(root);
         self
     }
 
-    /// Reads an expression and finds its type. The issues say all that is wrong with it.
+    /// Parses and type-checks an expression. On failure, the issues list all its errors.
     pub fn check(&self, expression: &str) -> Result<Checked<'s>, Issues> {
         let mut source = Source::new(expression);
         let parsed = parse(&mut source, self.bindings);
@@ -93,7 +94,7 @@ impl<'s> Environment<'s> {
         self.patches
     }
 
-    /// The type that `name{…}` makes.
+    /// Returns the type that the message literal `name{…}` constructs.
     pub(crate) fn message(&self, name: &str) -> Option<Type<'s>> {
         match name {
             _ if !self.patches => None,

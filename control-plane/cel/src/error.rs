@@ -1,4 +1,4 @@
-//! Why an evaluation gave no value.
+//! The errors of evaluating an expression.
 //!
 //! Upstream: `vendor/github.com/google/cel-go/common/types/err.go`.
 
@@ -16,9 +16,9 @@ pub struct Error {
 pub enum ErrorKind {
     /// The expression cannot be evaluated for these values.
     Evaluation,
-    /// It costs more than one evaluation may.
+    /// The evaluation exceeded the cost limit of a single evaluation.
     Cost,
-    /// What was left for all evaluations together is used up: none should follow.
+    /// The budget shared by all evaluations is exhausted, so no further evaluation should run.
     Budget,
 }
 
@@ -34,7 +34,7 @@ impl Error {
         self.kind
     }
 
-    /// Where a function or an operator is not meant for its operands.
+    /// Returns the error for a function or operator that does not accept the types of its operands.
     pub(crate) fn no_such_overload() -> Error {
         "no such overload".into()
     }

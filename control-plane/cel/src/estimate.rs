@@ -1,7 +1,7 @@
-//! What an expression can cost at worst, computed before it runs: from the sizes that schemas allow.
+//! Estimates an expression's worst-case cost before it runs, from the sizes that schemas allow.
 //!
-//! The API server rejects rules that could cost too much, so these costs are a part of the API: they are upstream's, also where
-//! upstream's are odd. Macros cost as much as what upstream expands them to.
+//! The API server rejects rules that could cost too much, so these costs are part of the API. They match upstream's, even where those are
+//! odd. A macro costs as much as upstream's expansion of it.
 //!
 //! Upstream: `vendor/github.com/google/cel-go/checker/cost.go`.
 
@@ -21,19 +21,19 @@ pub use range::Range;
 use range::UNKNOWN;
 use sizes::{Path, Step, largest};
 
-/// What is known of a part of an expression.
+/// The static estimate for one node of an expression.
 #[derive(Clone, Debug, Default)]
 struct NodeEstimate {
     cost: Range,
-    /// Of a text, a list or a map.
+    /// The size range, if the value is a string, a list or a map.
     size: Option<Range>,
     elements: Option<Elements>,
     path: Path,
-    /// Of a whole number that is written out.
+    /// The value, if the node is an integer literal.
     number: Option<i64>,
 }
 
-/// The sizes of what a list or a map holds.
+/// The size ranges of the elements of a list or a map.
 #[derive(Clone, Copy, Debug)]
 struct Elements {
     is_list: bool,
@@ -52,7 +52,7 @@ impl Elements {
     }
 }
 
-/// A name that an expression gives to a value.
+/// A local variable that an expression binds.
 struct Local<'c> {
     name: &'c str,
     size: Option<Range>,
@@ -66,7 +66,7 @@ struct Estimator<'c, 's> {
     locals: Vec<Local<'c>>,
 }
 
-/// The cost of a checked expression.
+/// Estimates the cost range of a type-checked expression.
 pub(crate) fn estimate<'s>(checked: &Checked<'s>, root: Option<&'s dyn Schema>) -> Range {
     let mut estimator = Estimator {
         checked,
@@ -111,7 +111,7 @@ impl<'c, 's> Estimator<'c, 's> {
         self.checked.kind_of(expression.id)
     }
 
-    /// Fills in the size where only the node of the schema or the type can say it.
+    /// Fills in an estimate's unknown size from the schema, or else from the expression's type.
     fn sized(&self, expression: &Expression, mut known: NodeEstimate) -> NodeEstimate {
         if known.size.is_none() {
             known.size = self.size_at(&known.path);
@@ -296,7 +296,7 @@ impl<'c, 's> Estimator<'c, 's> {
         }
     }
 
-    /// Names the elements of what a fold goes through. Says how many names there are.
+    /// Binds the iteration variables of a comprehension as locals, and returns their number.
     fn push_elements(&mut self, fold: &'c Fold, range: &NodeEstimate) -> usize {
         let is_list = match range.elements {
             Some(elements) => elements.is_list,
@@ -401,7 +401,7 @@ impl<'c, 's> Estimator<'c, 's> {
         }
     }
 
-    /// The cost of a call, which is between the costs of all overloads that match.
+    /// Estimates a call. Its cost range spans those of all matching overloads.
     fn call(
         &mut self,
         expression: &Expression,
@@ -452,7 +452,7 @@ impl<'c, 's> Estimator<'c, 's> {
     }
 }
 
-/// What may be cut short costs nothing at least.
+/// Lowers a cost's minimum to zero, for an operand that may be short-circuited.
 fn up_to(cost: Range) -> Range {
     Range {
         min: 0,

@@ -1,8 +1,7 @@
-//! The table of functions and operators: what each takes and gives, what it costs, and the code that does it.
+//! The table of functions and operators, with their signatures, costs and implementations.
 //!
-//! Each library is a file with rows. A row has the function's name, its cost, its code, and a line for each overload of it:
-//! `string.(string, int): int` is called on a string, `(string): ip` is not called on anything. Capital letters stand for any
-//! type, the same one for the same letter.
+//! Each library is a file of rows. A row has the function's name, its cost rule, its implementation, and one signature per overload:
+//! `string.(string, int): int` is a method of strings, and `(string): ip` is a global function. Capital letters are type parameters.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/cel/library`.
 
@@ -41,10 +40,10 @@ pub(crate) use signature::Overload;
 pub use urls::Url;
 pub use versions::Semver;
 
-/// The code of a function. It is given a value for each argument, the one that it is called on first.
+/// The implementation of a function. It receives one value per argument, with the receiver first.
 pub(crate) type Call = for<'v> fn(&mut CostTracker, &[Value<'v>]) -> Result<Value<'v>, Error>;
 
-/// Name, cost, code, signatures.
+/// One function of the table: its name, cost rule, implementation and signatures.
 type Row = (&'static str, CostRule, Call, &'static [&'static str]);
 
 pub(crate) struct Function {
@@ -54,7 +53,7 @@ pub(crate) struct Function {
     pub(crate) overloads: Vec<Overload>,
 }
 
-/// Functions that only mutations have.
+/// The functions that are available only in mutations.
 const FOR_PATCHES: &[&str] = &["jsonpatch.escapeKey"];
 
 static FUNCTIONS: LazyLock<HashMap<&'static str, Function>> = LazyLock::new(|| {
@@ -90,13 +89,13 @@ static FUNCTIONS: LazyLock<HashMap<&'static str, Function>> = LazyLock::new(|| {
     .collect()
 });
 
-/// The function of a name.
+/// Looks up a function by name.
 pub(crate) fn function(name: &str, with_patches: bool) -> Option<&'static Function> {
     let found = FUNCTIONS.get(name)?;
     (with_patches || !FOR_PATCHES.contains(&name)).then_some(found)
 }
 
-/// Functions whose result for constants is known before the program runs.
+/// Returns whether the function is a type conversion, whose result for constants is known before the program runs.
 pub(crate) fn is_conversion(name: &str) -> bool {
     matches!(
         name,
@@ -132,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_is_in_the_table_once() {
+    fn function_names_are_unique() {
         let rows = formats::ROWS.len()
             + operators::ROWS.len()
             + conversions::ROWS.len()

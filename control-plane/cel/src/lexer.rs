@@ -1,4 +1,4 @@
-//! Takes a text apart into tokens. What belongs to no token is reported and skipped.
+//! Splits an expression into tokens. Characters that belong to no token are reported and skipped.
 //!
 //! Upstream: `vendor/github.com/google/cel-go/parser/gen`.
 
@@ -25,7 +25,7 @@ pub(crate) enum TokenKind {
 pub(crate) struct Token<'t> {
     pub(crate) kind: TokenKind,
     pub(crate) text: &'t str,
-    /// In characters from the beginning.
+    /// The token's offset from the start of the source, in characters.
     pub(crate) position: u32,
 }
 
@@ -50,15 +50,15 @@ impl fmt::Display for Token<'_> {
     }
 }
 
-/// Longer ones come first.
+/// The operators and brackets, with longer ones first so that they match first.
 const PUNCTUATION: [&str; 26] = [
     "==", "!=", "<=", ">=", "&&", "||", "<", ">", "[", "]", "{", "}", "(", ")", ".", ",", "-", "!",
     "?", ":", "+", "*", "/", "%", "=", "&",
 ];
-/// Signs that are none alone.
+/// The characters that are not a token alone, but only half of one (`==`, `&&`).
 const HALVES: [&str; 2] = ["=", "&"];
 
-/// All tokens of a text, with an end behind them.
+/// Returns all tokens of the source, followed by an end token.
 pub(crate) fn tokens<'t>(source: &mut Source<'t>) -> Vec<Token<'t>> {
     let mut lexer = Lexer {
         rest: source.text(),
@@ -123,7 +123,7 @@ impl<'t> Lexer<'t> {
         }
     }
 
-    /// The kind and length in bytes of the next token, or how much is none.
+    /// Returns the kind and byte length of the next token, or as an error the length of the text that is not a token.
     fn next(&self) -> Result<(TokenKind, usize), usize> {
         let rest = self.rest;
         let first = rest.chars().next().expect("there is more text");
@@ -199,7 +199,7 @@ fn number(text: &str) -> (TokenKind, usize) {
     }
 }
 
-/// A text in quotes, with the letters that may stand before it. None where there is no quote.
+/// Scans a quoted literal with its optional prefix letters. Returns `None` if the text does not start with one.
 fn string(text: &str) -> Option<Result<(TokenKind, usize), usize>> {
     let (kind, after) = match text.strip_prefix(['b', 'B']) {
         Some(after) => (TokenKind::Bytes, after),
@@ -225,7 +225,7 @@ fn string(text: &str) -> Option<Result<(TokenKind, usize), usize>> {
     )
 }
 
-/// The length of what is before the closing quote.
+/// Returns the length of a literal's content before its closing quote.
 fn quoted_length(text: &str, quote: &str, raw: bool, lines: bool) -> Option<usize> {
     let mut escaped = false;
     for (index, character) in text.char_indices() {

@@ -1,4 +1,4 @@
-//! How names of fields are spelled in expressions, where not every name of JSON is an identifier.
+//! Escapes field names for use in expressions, because not every JSON name is an identifier.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/cel/escaping.go`.
 
@@ -33,7 +33,7 @@ pub(crate) fn is_reserved(name: &str) -> bool {
     RESERVED.contains(&name)
 }
 
-/// `kube-api` becomes `kube__dash__api`. None for names that no identifier can stand for.
+/// Escapes a field name as an identifier: `kube-api` becomes `kube__dash__api`. Returns `None` if the name cannot be escaped.
 pub fn escape(name: &str) -> Option<Cow<'_, str>> {
     let first = name.as_bytes().first()?;
     if first.is_ascii_digit() {
@@ -57,7 +57,7 @@ pub fn escape(name: &str) -> Option<Cow<'_, str>> {
     Some(spelled.into())
 }
 
-/// The name that an identifier stands for. None where nothing is escaped to it.
+/// Returns the field name that an identifier stands for, or `None` if no name escapes to that identifier.
 pub fn unescape(name: &str) -> Option<Cow<'_, str>> {
     if !name.contains("__") {
         return Some(name.into());
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_come_back_as_they_were() {
+    fn field_names_round_trip_through_escaping() {
         for (name, spelled) in [
             ("replicas", "replicas"),
             ("a_b", "a_b"),

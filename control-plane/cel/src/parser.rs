@@ -1,4 +1,4 @@
-//! Reads expressions. Errors have the words and the positions that upstream's generated parser gives them.
+//! Parses expressions. Errors have the same messages and positions as in upstream's generated parser.
 //!
 //! Upstream: `vendor/github.com/google/cel-go/parser`.
 
@@ -10,12 +10,12 @@ use crate::source::Source;
 mod literals;
 mod macros;
 
-/// Expressions within each other, and operators in a row. What comes after relies on it: the stack is deep enough for that.
+/// The maximum depth of nested expressions and of chained operators. Later passes rely on it to avoid a stack overflow.
 const MAX_DEPTH: u16 = 250;
-/// Characters of an expression.
+/// The maximum length of an expression, in characters.
 const MAX_LENGTH: usize = 100_000;
 
-/// What can begin an expression.
+/// The tokens that can begin an expression, as error messages list them.
 const EXPECTED_TOKENS: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
 
 /// An expression, and the position of each of its nodes.
@@ -24,7 +24,7 @@ pub(crate) struct Parsed {
     pub(crate) positions: Vec<u32>,
 }
 
-/// Reads an expression. `bindings` says whether there is `cel.bind()`.
+/// Parses an expression. `bindings` enables `cel.bind()`.
 pub(crate) fn parse(source: &mut Source<'_>, bindings: bool) -> Parsed {
     let length = source.text().chars().count();
     let mut parser = Parser {
@@ -68,15 +68,15 @@ struct Parser<'s, 't> {
     tokens: Vec<Token<'t>>,
     at: usize,
     positions: Vec<u32>,
-    /// How deep each node is.
+    /// The depth of each node.
     depths: Vec<u16>,
-    /// How many expressions are being read within each other.
+    /// The current nesting depth of the expressions being parsed.
     nested: u16,
-    /// Whether there is `cel.bind()`.
+    /// Whether `cel.bind()` is enabled.
     bindings: bool,
 }
 
-/// Operators by how strongly they bind, with the names of their functions.
+/// The binary operators, each with its precedence and the name of its function.
 const OPERATORS: [(&str, u8, &str); 12] = [
     ("<", 3, "_<_"),
     ("<=", 3, "_<=_"),
@@ -119,7 +119,7 @@ impl<'t> Parser<'_, 't> {
         self.source.report(Some(position), message);
     }
 
-    /// A new node, one deeper than its deepest part.
+    /// Creates a node whose depth is one more than `below`, the depth of its deepest child.
     fn node(&mut self, position: u32, below: u16, kind: Kind) -> Expression {
         let id = self.positions.len() as Id;
         self.positions.push(position);
@@ -182,7 +182,7 @@ impl<'t> Parser<'_, 't> {
         result
     }
 
-    /// Operators that bind at least so strongly.
+    /// Parses binary operators whose precedence is at least `level`.
     fn binary(&mut self, level: u8) -> Expression {
         if level < 3 {
             return self.logic(level);
@@ -207,7 +207,7 @@ impl<'t> Parser<'_, 't> {
         }
     }
 
-    /// `||` and `&&`: all terms in a row are one node.
+    /// Parses `||` or `&&`. A chain of terms becomes one node.
     fn logic(&mut self, level: u8) -> Expression {
         let sign = if level == 1 { "||" } else { "&&" };
         let first = self.binary(level + 1);
@@ -249,7 +249,7 @@ impl<'t> Parser<'_, 't> {
         self.node(first.position, below, call(function, None, vec![operand]))
     }
 
-    /// A value with all that is asked of it: fields, calls, indices.
+    /// Parses a primary expression with its field selections, calls and indices.
     fn member(&mut self) -> Expression {
         let start = self.at;
         let mut value = self.primary();
@@ -329,7 +329,7 @@ impl<'t> Parser<'_, 't> {
         self.wrong(format!("no viable alternative at input '{text}'"));
     }
 
-    /// Goes on at what may follow an expression.
+    /// Recovers from a syntax error by skipping to a token that may follow an expression.
     fn recover(&mut self) {
         let ends = |token: &Token<'_>| {
             token.kind == TokenKind::End
@@ -341,7 +341,7 @@ impl<'t> Parser<'_, 't> {
         }
     }
 
-    /// The expressions up to a closing sign, which is taken.
+    /// Parses a list of expressions up to the closing token `end`, and consumes that token.
     fn list_of_expressions(&mut self, end: &str) -> Vec<Expression> {
         let mut expressions = Vec::new();
         if self.skip(end) {
@@ -463,7 +463,7 @@ impl<'t> Parser<'_, 't> {
         self.node(open.position, below, Kind::Map(entries))
     }
 
-    /// The dotted name between a token and the present one, if nothing else is there.
+    /// Returns the dotted name between the token `start` and the current token, if nothing else is between them.
     fn message_name(&self, start: usize) -> Option<String> {
         let tokens = &self.tokens[start..self.at];
         let is_name = |(index, token): (usize, &Token<'_>)| match index % 2 {

@@ -1,4 +1,4 @@
-//! Programs: expressions that are ready to run, as often and on as many threads as wanted.
+//! Programs: compiled expressions that can run any number of times and on any number of threads.
 //!
 //! Upstream: `vendor/github.com/google/cel-go/interpreter`.
 
@@ -32,7 +32,7 @@ impl fmt::Debug for Program {
     }
 }
 
-/// A step of a program. Names of macros' variables have become positions on a stack.
+/// One node of a compiled program. The variables of macros are resolved to positions on a stack.
 enum Node {
     Constant(Value<'static>),
     Variable(Box<str>),
@@ -41,9 +41,9 @@ enum Node {
     OptionalSelect(Box<Node>, Box<str>),
     Has(Box<Node>, Box<str>),
     Call(Box<CallNode>),
-    /// A pattern that was known before the program ran.
+    /// A match against a constant pattern, which was compiled in advance.
     Match(Box<MatchNode>),
-    /// `or` and `orValue`, which leave the second alone where the first has a value.
+    /// `or` and `orValue`, which do not evaluate the second operand if the first has a value.
     Otherwise {
         parts: Box<[Node; 2]>,
         unwrap: bool,
@@ -54,7 +54,7 @@ enum Node {
         terms: Box<[Node]>,
     },
     List(Box<[(Node, bool)]>),
-    /// Keys, values, and whether they are left out where they are none.
+    /// A map literal: each entry's key and value, and whether it is omitted if its optional value is empty.
     Map(Box<[(Node, Node, bool)]>),
     Message(Box<MessageNode>),
     Fold(Box<FoldNode>),
@@ -70,7 +70,7 @@ struct CallNode {
 struct MatchNode {
     pattern: Pattern,
     compiled: crate::regexp::Regexp,
-    /// What each byte of the text counts for, beyond the usual.
+    /// The extra steps charged for each byte of the matched text.
     steps_per_byte: usize,
     arguments: Box<[Node]>,
 }
@@ -83,7 +83,7 @@ struct MessageNode {
 struct FoldNode {
     kind: FoldKind,
     range: Node,
-    /// Whether there are names for both positions and values.
+    /// Whether the macro binds two variables, for the index or key and for the value.
     two: bool,
     filter: Option<Node>,
     step: Node,
@@ -131,12 +131,13 @@ impl Program {
 }
 
 impl Checked<'_> {
-    /// Makes the expression ready to run. An error where a part that is always the same cannot be evaluated.
+    /// Compiles the expression into a program. Fails if a constant subexpression cannot be evaluated.
     pub fn program(&self) -> Result<Program, Error> {
         plan::plan(&self.expression, Patterns::Unlimited)
     }
 
-    /// The same for a device selector. Tenants write these and the scheduler runs them, so their regular expressions have a lower limit.
+    /// Compiles a device selector into a program. Tenants write these selectors and the scheduler runs them, so their regular expressions
+    /// have a lower limit.
     pub fn selector_program(&self) -> Result<Program, Error> {
         plan::plan(&self.expression, Patterns::Limited)
     }

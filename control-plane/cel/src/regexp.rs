@@ -17,25 +17,25 @@ use regex_syntax::utf8::Utf8Sequences;
 
 use alphabet::Alphabet;
 
-/// Bytes of an expression. Some parts are looked for up to its end.
+/// The maximum length of a regular expression, in bytes. Parsing some constructs scans ahead to the end.
 const MAX_LENGTH: usize = 64 << 10;
-/// Steps, of some ten nanoseconds each, that reading one expression may take.
+/// The maximum number of steps for parsing one regular expression. A step takes about ten nanoseconds.
 const MAX_STEPS: usize = 100_000_000;
-/// The size of one expression: about the states of its automaton, of some fifty bytes each.
+/// The maximum size of one regular expression: roughly the number of states of its automaton, at about fifty bytes each.
 const MAX_SIZE: usize = 500_000;
-/// What the smallest expression counts for.
+/// The fixed overhead that is added to the size of every regular expression.
 const BASE_SIZE: usize = 200;
-/// The size of all compiled expressions that are kept. Further ones are compiled for each use.
+/// The maximum total size of the cached compiled expressions. Further expressions are compiled for each use.
 const CACHED_SIZE_LIMIT: usize = 4_000_000;
 /// A backstop for the compiler, well above what [`MAX_SIZE`] takes.
 const MAX_COMPILED_BYTES: usize = 64 << 20;
-/// Bytes that matching may keep for each thread, for each unit of size and at most.
+/// The bytes of per-thread match cache allowed for each unit of an expression's size, up to a fixed maximum.
 const CACHE_BYTES_PER_SIZE: usize = 256;
 const MAX_CACHE_BYTES: usize = 512 << 10;
 
 static CACHED_SIZE: AtomicUsize = AtomicUsize::new(0);
 
-/// Why a text is no regular expression, in Go's words.
+/// The reason why a string is not a valid regular expression, with Go's error message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RegexpError {
     #[error("error parsing regexp: {0}")]
@@ -47,7 +47,7 @@ pub enum RegexpError {
 /// A valid regular expression.
 #[derive(Debug)]
 pub struct Regexp {
-    /// In the syntax of the `regex` crate.
+    /// The expression, translated to the syntax of the `regex` crate.
     translated: Box<str>,
     size: usize,
     kept: OnceLock<Option<Compiled>>,
@@ -60,8 +60,11 @@ struct Compiled {
 }
 
 impl Regexp {
+    /// Parses and measures a regular expression in Go's syntax.
+    ///
     /// # Errors
-    /// Wrong syntax, or an expression beyond the limits.
+    ///
+    /// Fails for invalid syntax, or for an expression that exceeds the limits.
     pub fn new(pattern: &str) -> Result<Regexp, RegexpError> {
         let (translated, _) = translated(pattern)?;
         let (expression, alphabet) = parse(&translated)?;
@@ -76,7 +79,8 @@ impl Regexp {
         }
     }
 
-    /// The work of [`Regexp::new`], in steps of some ten nanoseconds. It is given in time proportional to the length.
+    /// Returns the work that [`Regexp::new`] would do, in steps of about ten nanoseconds. Computing it takes time linear in the pattern's
+    /// length.
     pub fn steps_to_read(pattern: &str) -> usize {
         translated(pattern).map_or(pattern.len(), |(_, steps)| steps)
     }
@@ -86,20 +90,21 @@ impl Regexp {
         self.size
     }
 
-    /// Whether the next match needs no compiling.
+    /// Returns whether the compiled form is cached, so that the next match needs no compilation.
     pub(crate) fn is_kept(&self) -> bool {
         self.kept().is_some()
     }
 
-    /// Whether it matches anywhere in the text.
+    /// Returns whether the expression matches anywhere in `text`.
     ///
     /// # Errors
-    /// The compiler found it larger than it was measured.
+    ///
+    /// Fails if the compiled expression turns out larger than its measured size.
     pub fn is_match(&self, text: &str) -> Result<bool, RegexpError> {
         self.search(text, Regex::is_match)
     }
 
-    /// The positions of the first matches.
+    /// Returns the byte ranges of the first matches, up to `most` of them.
     pub(crate) fn find(&self, text: &str, most: usize) -> Result<Vec<Range<usize>>, RegexpError> {
         self.search(text, |regex, text| {
             let found = regex.find_iter(text).take(most);
@@ -165,7 +170,8 @@ fn translated(pattern: &str) -> Result<(String, usize), RegexpError> {
     }
 }
 
-/// What the translator lets through fails only by its depth.
+/// Parses a translated expression, and shrinks its alphabet if that helps. An expression that the translator accepted can fail only by
+/// being nested too deeply.
 fn parse(translated: &str) -> Result<(Hir, Option<Alphabet>), RegexpError> {
     let expression = regex_syntax::parse(translated).map_err(|_| RegexpError::TooLarge)?;
     Ok(match Alphabet::of(&expression) {

@@ -1,22 +1,22 @@
-//! What expressions need to know about the schema of a JSON value. Whoever has a schema implements [`Schema`] on its nodes.
+//! The view of a JSON value's schema that expressions need. The owner of a schema implements [`Schema`] on its nodes.
 //!
-//! Types are taken from it while an expression is checked, sizes while its cost is estimated, and formats while it runs.
+//! It provides types while an expression is checked, sizes while its cost is estimated, and formats while it runs.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/cel/common/schemas.go`.
 
 /// One node of a structural schema.
 pub trait Schema: Send + Sync {
-    /// What a value is, and what is in it.
+    /// Returns the value's type and the schemas of its contents.
     fn shape(&self) -> Shape<'_>;
 
-    /// The schema of a property by its name in JSON (`kube-api`, not `kube__dash__api`). Only objects have any, and maps whose
-    /// entries expressions name like properties.
+    /// Returns the schema of a property by its JSON name (`kube-api`, not `kube__dash__api`). Only objects have properties, and maps whose
+    /// entries expressions access like properties.
     fn property(&self, name: &str) -> Option<&dyn Schema>;
 
     /// Calls back for each property that is required and has no default.
     fn for_each_required(&self, call: &mut dyn FnMut(&str, &dyn Schema));
 
-    /// `nullable`.
+    /// Returns whether the schema is `nullable`.
     fn is_nullable(&self) -> bool;
 
     /// `x-kubernetes-embedded-resource`: apiVersion, kind and metadata are there even where the schema does not say so.
@@ -27,7 +27,7 @@ pub trait Schema: Send + Sync {
     /// The limit that fits the type: `maxLength`, `maxItems` or `maxProperties`.
     fn max_size(&self) -> Option<i64>;
 
-    /// The most characters of a map's keys. Upstream takes those of custom resources to have none.
+    /// Returns the maximum length of a map's keys, in characters. Upstream assumes 0 for custom resources.
     fn longest_key(&self) -> i64 {
         0
     }
@@ -55,18 +55,19 @@ pub enum Shape<'s> {
     String,
     /// `format: byte`: base64 in JSON.
     Bytes,
-    /// `format: duration`.
+    /// A string with `format: duration`.
     Duration,
-    /// `format: date`.
+    /// A string with `format: date`.
     Date,
-    /// `format: date-time`.
+    /// A string with `format: date-time`.
     DateTime,
     Number,
     Integer,
     Boolean,
-    /// `x-kubernetes-int-or-string`.
+    /// An integer or a string: `x-kubernetes-int-or-string`.
     IntOrString,
-    /// No type, `x-kubernetes-preserve-unknown-fields`: expressions cannot reach it, but it counts when objects are compared.
+    /// A value without a type (`x-kubernetes-preserve-unknown-fields`). Expressions cannot access it, but it counts when objects are
+    /// compared.
     Unknown,
     /// Any JSON. In all maps within it, a key may be written with the escapes of properties.
     Any,
@@ -100,7 +101,7 @@ impl Schema for EscapedJson {
 pub enum ListKind<'s> {
     Atomic,
     Set,
-    /// With `x-kubernetes-list-map-keys`.
+    /// A map list, with the keys from `x-kubernetes-list-map-keys`.
     Map(&'s [String]),
 }
 
@@ -159,7 +160,7 @@ impl Schema for Resource<'_> {
     }
 }
 
-/// What every resource has: texts, and metadata with two texts in it.
+/// The schemas of the fields that every resource has: strings, and metadata with two string fields.
 enum Meta {
     Text,
     Metadata,
@@ -195,7 +196,7 @@ fn is_text(schema: Option<&dyn Schema>) -> bool {
     schema.is_some_and(|schema| matches!(schema.shape(), Shape::String))
 }
 
-/// Whether the schema itself describes what every resource has.
+/// Returns whether the schema itself declares the fields that every resource has.
 fn describes_resource(schema: &dyn Schema) -> bool {
     let metadata = schema.property("metadata");
     is_text(schema.property("kind"))
@@ -218,7 +219,7 @@ pub(crate) fn property<'s>(schema: &'s dyn Schema, name: &str) -> Option<&'s dyn
     schema.property(name)
 }
 
-/// The longest text, or the most items or entries, that a request can carry for a schema: what costs are estimated with.
+/// Returns the maximum length, or number of items or entries, that a request can carry for a schema. Cost estimates use it.
 pub(crate) fn most_elements(schema: &dyn Schema) -> u64 {
     const REQUEST: i64 = 3 * 1024 * 1024;
     let given = schema.max_size().map(|size| size.max(0));

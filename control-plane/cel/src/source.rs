@@ -1,18 +1,18 @@
-//! An expression's text, and what is wrong with it, shown in upstream's form.
+//! An expression's source text and its errors, formatted as upstream formats them.
 //!
 //! Upstream: `vendor/github.com/google/cel-go/common/source.go`.
 
 use std::fmt;
 
-/// Where something is, in characters from the beginning. None where it is nowhere in particular.
+/// An offset from the start of the source, in characters, or `None` for no particular place.
 pub(crate) type Position = Option<u32>;
 
-/// Messages that are reported at most.
+/// The maximum number of errors that are reported for one expression.
 const MAX_ISSUES: usize = 100;
-/// A longer line is not shown.
+/// The maximum length of a source line that an error message quotes.
 const MAX_LINE: usize = 16_384;
 
-/// What is wrong with an expression, as `ERROR: <input>:1:3: …` with the line and a mark below it.
+/// The errors of an expression, each formatted as `ERROR: <input>:1:3: …` with the source line and a marker below it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Issues {
     reported: Vec<Issue>,
@@ -21,7 +21,7 @@ pub struct Issues {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Issue {
-    /// Line and column, both from one. An empty text has nothing in column 0.
+    /// The line and column, both counted from 1. An empty source is reported at column 0.
     position: Option<(usize, usize)>,
     message: String,
     line: Option<String>,
@@ -29,7 +29,7 @@ struct Issue {
 
 impl std::error::Error for Issues {}
 
-/// Collects what is wrong while a text is read and checked.
+/// The source text of an expression, which collects the errors of parsing and checking it.
 pub(crate) struct Source<'t> {
     text: &'t str,
     found: Vec<(Position, String)>,
@@ -51,7 +51,7 @@ impl<'t> Source<'t> {
         self.found.push((position, message.into()));
     }
 
-    /// Whether no more of what is wrong will be reported.
+    /// Returns whether the limit of reported errors is reached.
     pub(crate) fn is_full(&self) -> bool {
         self.found.len() >= MAX_ISSUES
     }
@@ -60,7 +60,7 @@ impl<'t> Source<'t> {
         self.found.is_empty()
     }
 
-    /// All that was found, in the order of the text.
+    /// Returns all errors that were found, in source order.
     pub(crate) fn issues(&self) -> Result<(), Issues> {
         if self.found.is_empty() {
             return Ok(());

@@ -1,6 +1,6 @@
-//! The types that expressions have before they run.
+//! The static types of expressions.
 //!
-//! They are read from schemas when they are asked for: an object's type knows where its schema is, not what is in it.
+//! They are read from schemas lazily: an object's type refers to its schema and does not copy its fields.
 //!
 //! Upstream: `vendor/github.com/google/cel-go/common/types/types.go`.
 
@@ -13,7 +13,7 @@ use crate::schema::{Schema, Shape, property};
 /// The type of an expression or of a variable.
 #[derive(Clone, Debug)]
 pub enum Type<'s> {
-    /// Known only when the expression runs.
+    /// The dynamic type, which is known only when the expression runs.
     Dyn,
     Null,
     Bool,
@@ -25,21 +25,21 @@ pub enum Type<'s> {
     Duration,
     Timestamp,
     List(Arc<Type<'s>>),
-    /// Of keys and of values.
+    /// A map, with the types of its keys and of its values.
     Map(Arc<(Type<'s>, Type<'s>)>),
     Optional(Arc<Type<'s>>),
     /// A type as a value, as `type(x)` gives it.
     Type(Arc<Type<'s>>),
-    /// What a library brings: quantities, addresses, authorization checks.
+    /// A type that a library defines, such as quantities, addresses and authorization checks.
     Library(LibraryType),
     Object(Object<'s>),
-    /// Stands for a type that is not settled yet.
+    /// A type parameter that is not inferred yet.
     Parameter(u32),
-    /// Of an expression that is wrong; it fits everywhere, so that one mistake is reported once.
+    /// The type of an invalid expression. It is compatible with every type, so that one mistake is reported once.
     Error,
 }
 
-/// Types that Kubernetes' libraries bring.
+/// The types that Kubernetes' CEL libraries define.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LibraryType {
     Quantity,
@@ -72,7 +72,7 @@ impl LibraryType {
         }
     }
 
-    /// Whether upstream declares it as a message, which has (no) fields, and not as something opaque.
+    /// Returns whether upstream declares this type as a message without fields, rather than as an opaque type.
     pub(crate) fn is_message(self) -> bool {
         !matches!(self, LibraryType::Ip | LibraryType::Cidr)
     }
@@ -89,9 +89,9 @@ pub struct Object<'s> {
 enum Fields<'s> {
     Schema(&'s dyn Schema),
     Declared(Arc<[(Arc<str>, Type<'s>)]>),
-    /// Every name is a field of any type: what a mutation applies.
+    /// Every name is a field of any type, as in the objects that a mutation applies.
     Any,
-    /// One operation of a JSON patch.
+    /// The fields of one JSON patch operation.
     Patch,
 }
 
@@ -138,7 +138,7 @@ impl<'s> Object<'s> {
 }
 
 impl<'s> Type<'s> {
-    /// The type that values of a schema have. None where expressions cannot reach them.
+    /// Returns the type of a schema's values, or `None` if expressions cannot access them.
     pub fn of(schema: &'s dyn Schema) -> Option<Type<'s>> {
         Type::named(schema, "selfType")
     }
@@ -174,7 +174,7 @@ impl<'s> Type<'s> {
         })
     }
 
-    /// `Object`, `Object.spec` and so on: what mutations write.
+    /// Returns the type of an apply configuration that mutations construct: `Object`, `Object.spec` and so on.
     pub fn applied(name: &str) -> Type<'s> {
         Type::Object(Object {
             name: name.into(),
@@ -182,7 +182,7 @@ impl<'s> Type<'s> {
         })
     }
 
-    /// `JSONPatch`: what mutations list.
+    /// Returns the type `JSONPatch`, of which mutations return a list.
     pub fn json_patch() -> Type<'s> {
         Type::Object(Object {
             name: "JSONPatch".into(),
@@ -220,7 +220,7 @@ impl<'s> Type<'s> {
         matches!(self, Type::Dyn)
     }
 
-    /// As messages about a wrong expression write it: `timestamp` and `null`, where [`Display`](fmt::Display) has the full names.
+    /// Formats the type for error messages: `timestamp` and `null`, where [`Display`](fmt::Display) has the full names.
     pub(crate) fn in_messages(&self) -> TypeDisplay<'_, 's> {
         TypeDisplay {
             kind: self,

@@ -1,6 +1,6 @@
-//! Values that expressions work with.
+//! The runtime values of expressions.
 //!
-//! Texts, lists and maps of JSON stay where they are: a value is a reference to them, with the schema that says what they mean.
+//! JSON strings, lists and maps are not copied: a value is a reference to them, with the schema that gives their meaning.
 //!
 //! Upstream: `vendor/github.com/google/cel-go/common/types`.
 
@@ -33,7 +33,7 @@ pub(crate) use text::{display, no_such_key};
 pub use time::Timestamp;
 pub(crate) use time::{duration_text, parse_duration, parse_worded_duration};
 
-/// What an expression, or a part of it, evaluates to.
+/// The value of an expression or of a subexpression.
 #[derive(Clone, Debug)]
 pub enum Value<'v> {
     Null,
@@ -43,7 +43,7 @@ pub enum Value<'v> {
     Double(f64),
     String(Text<'v>),
     Bytes(Arc<[u8]>),
-    /// In nanoseconds.
+    /// A duration in nanoseconds.
     Duration(i64),
     Timestamp(Timestamp),
     List(List<'v>),
@@ -52,7 +52,7 @@ pub enum Value<'v> {
     /// A type, by its name.
     Type(Text<'v>),
     Library(Library<'v>),
-    /// What a mutation writes: `Object{…}`, `JSONPatch{…}`.
+    /// A message that a mutation constructs: `Object{…}` or `JSONPatch{…}`.
     Message(Arc<Message<'v>>),
     /// The policy's variables, each evaluated when it is first used.
     Variables,
@@ -60,14 +60,14 @@ pub enum Value<'v> {
     Unknown(Unknown<'v>),
 }
 
-/// A text: borrowed from JSON, or made by an expression.
+/// A string, either borrowed from JSON or built by an expression.
 #[derive(Clone, Debug)]
 pub enum Text<'v> {
     Borrowed(&'v str),
     Shared(Arc<str>),
 }
 
-/// Values of the types that libraries bring.
+/// A value of a type that a library defines.
 #[derive(Clone, Debug)]
 pub enum Library<'v> {
     Quantity(Arc<api_machinery::Quantity>),
@@ -80,7 +80,7 @@ pub enum Library<'v> {
     Decision(Arc<Decision>),
 }
 
-/// Fields that an expression gave to a type, in its order.
+/// A message literal: the fields that an expression set, in the order written.
 #[derive(Clone, Debug)]
 pub struct Message<'v> {
     pub(crate) name: Arc<str>,
@@ -115,12 +115,12 @@ impl<'v> From<&'v str> for Text<'v> {
 }
 
 impl<'v> Value<'v> {
-    /// JSON without a schema, as policies see objects.
+    /// Wraps JSON without a schema, which is how policies see objects.
     pub fn json(json: &'v Json) -> Value<'v> {
         from_json(json, None).expect("JSON without a schema has a value")
     }
 
-    /// JSON as its schema describes it. An error where it is something else.
+    /// Wraps JSON with the type that its schema describes. Fails if the JSON does not match the schema.
     pub fn typed(json: &'v Json, schema: &'v dyn Schema) -> Result<Value<'v>, Error> {
         from_json(json, Some(schema))
     }
@@ -152,7 +152,7 @@ impl<'v> Value<'v> {
         Value::List(List::from(values))
     }
 
-    /// How many lists, maps and the like that expressions made are nested. JSON has its own limit.
+    /// Returns the nesting depth of the lists, maps and other containers that expressions built. JSON has its own limit.
     pub(crate) fn depth(&self) -> u32 {
         match self {
             Value::List(List::Owned(list)) => list.depth,
@@ -184,12 +184,12 @@ impl<'v> Value<'v> {
     }
 }
 
-/// The depth of what is made of these.
+/// Returns the nesting depth of a container that holds `parts`.
 pub(crate) fn depth_around<'a, 'v: 'a>(parts: impl IntoIterator<Item = &'a Value<'v>>) -> u32 {
     1 + parts.into_iter().map(Value::depth).max().unwrap_or(0)
 }
 
-/// Characters of a text; ASCII is counted by its bytes.
+/// Counts the characters of a string. For ASCII this is its byte length.
 pub(crate) fn characters(text: &str) -> usize {
     if text.is_ascii() {
         text.len()

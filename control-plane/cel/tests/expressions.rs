@@ -1,10 +1,9 @@
-//! Expressions and what they evaluate to, as a table: `tests/expressions.txt`. A line is an expression and its result, or, after
-//! `!`, why there is none.
+//! Tests expressions against the table `tests/expressions.txt`. Each line has an expression and its result or, after `!`, its error.
 
 use cel::{Activation, Budget, Environment, LIMIT_PER_OBJECT, Type};
 use serde_json::json;
 
-/// The value as the table writes it, or what is wrong.
+/// Evaluates an expression, and returns its value or error in the table's notation.
 fn outcome(expression: &str) -> String {
     let environment = Environment::new().variable("object", Type::Dyn);
     // Evaluated as others see it: by its text.

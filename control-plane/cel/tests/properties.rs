@@ -1,4 +1,4 @@
-//! Whatever is written, nothing panics, and nothing takes more than its share. The same seed gives the same expressions.
+//! Property tests: no expression causes a panic or exceeds its resource limits. The same seed gives the same expressions.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use serde_json::json;
 
-/// One evaluation has some tenth of a second; machines that are busy get more.
+/// The test's timeout for one evaluation. An evaluation is limited to about a tenth of a second, and the rest is margin for busy machines.
 const EVALUATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn runner(cases: u32) -> TestRunner {
@@ -47,7 +47,7 @@ fn run(text: &str) {
 }
 
 #[test]
-fn any_text_is_read() {
+fn no_input_text_causes_a_panic() {
     let pieces = prop::sample::select(vec![
         "(", ")", "[", "]", "{", "}", ".", ",", "?", ":", "-", "!", "+", "*", "/", "%", "&&", "||",
         "==", "<", " in ", "a", "object", "has", "all", "map", "'x'", "\"", "b'\\xff'", "1", "1u",
@@ -154,7 +154,7 @@ fn any_expression_runs_within_its_limits() {
 }
 
 #[test]
-fn what_grows_with_every_step_is_stopped() {
+fn expressions_that_grow_with_every_step_are_stopped() {
     let chains = [
         ("[0]", ".map(x, [x, x])", " == [0]"),
         ("'ab'", ".replace('', 'abababab')", ".size() > 0"),
@@ -176,9 +176,9 @@ fn what_grows_with_every_step_is_stopped() {
     }
 }
 
-/// What the arithmetic behind costs, times and patterns cannot hold, or could only with a stack without end.
+/// Extreme inputs must not overflow the arithmetic of costs, times and patterns, or the stack.
 #[test]
-fn the_largest_of_everything_is_taken_or_rejected() {
+fn extreme_values_are_accepted_or_rejected_without_overflow() {
     let quotes = "\\\\Q\\\\E".repeat(16_000);
     let wide = "(?i)".to_owned() + &"[ -\u{10ffff}]".repeat(10_000);
     for text in [
@@ -196,9 +196,9 @@ fn the_largest_of_everything_is_taken_or_rejected() {
     }
 }
 
-/// Each step puts the value into more lists than the one before.
+/// Each step of the expression nests the value in more lists than the step before.
 #[test]
-fn values_do_not_grow_too_deep() {
+fn the_nesting_depth_of_values_is_limited() {
     for hidden in ["", "dyn"] {
         let steps = (1..200).map(|step| {
             let (open, close) = ("[".repeat(step), "]".repeat(step));
@@ -211,7 +211,7 @@ fn values_do_not_grow_too_deep() {
 }
 
 #[test]
-fn the_stack_is_deep_enough() {
+fn deeply_nested_expressions_do_not_overflow_the_stack() {
     let nested = [
         ("(", "1", ")"),
         ("[", "1", "]"),

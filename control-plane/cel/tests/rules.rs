@@ -1,4 +1,4 @@
-//! Rules in schemas: types, costs and values by a schema that the caller has.
+//! Tests validation rules: their types, costs and values under a schema that the caller provides.
 
 use std::collections::BTreeMap;
 
@@ -152,7 +152,7 @@ fn check(rule: &str, expected: &str) {
 }
 
 #[test]
-fn values_are_what_their_schema_says() {
+fn values_have_the_types_that_their_schema_declares() {
     check("self.spec.min < 2 && self.spec.share == 1.0", "Bool(true)");
     check("self.spec.since.getFullYear() == 2024", "Bool(true)");
     check(
@@ -205,7 +205,7 @@ fn costs_follow_the_limits_of_the_schema() {
 }
 
 #[test]
-fn estimated_costs_are_upstreams() {
+fn estimated_costs_match_upstream() {
     let schema = Node::new(serde_json::from_str(include_str!("costs.json")).expect("JSON"));
     let environment = Environment::for_rule(&schema, false).expect("an object has a type");
     let rows = include_str!("costs.txt").lines();
@@ -226,7 +226,7 @@ fn estimated_costs_are_upstreams() {
 }
 
 #[test]
-fn what_a_mutation_writes_becomes_json() {
+fn a_mutation_result_converts_to_json() {
     let environment = Environment::new().with_patches();
     let checked = environment
         .check("Object{spec: Object.spec{replicas: 3, names: ['a']}}")

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::Stream;
 
-/// Who is asking, as the authorizer and the audit log see it.
+/// The identity of a caller, as the authorizer and the audit log see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
     pub name: String,
@@ -57,7 +57,7 @@ pub enum Verb {
     Delete,
 }
 
-/// One request, as it would stand in HTTP.
+/// One in-process request, with the same parts as an HTTP request.
 #[derive(Clone, Debug)]
 pub struct Call {
     pub user: Arc<User>,
@@ -67,7 +67,7 @@ pub struct Call {
     /// Media type of the body; only a patch needs one other than `application/json`.
     pub content_type: &'static str,
     pub body: Bytes,
-    /// The term of leadership that the writer acts under; the store rejects the write when it has ended.
+    /// The leadership term under which the writer acts. The store rejects the write if that term has ended.
     pub fence: Option<Bytes>,
 }
 
@@ -80,14 +80,14 @@ pub enum RawEvent {
     Deleted { json: Bytes },
     /// Everything that existed at the start has been delivered.
     Synced,
-    /// The stream starts over (history was lost): forget what was known; all objects follow, then `Synced`.
+    /// The stream restarts because history was lost. The receiver must discard its state: all objects follow, then `Synced`.
     Restarted,
 }
 
-/// Changes of one resource, without an end.
+/// An endless stream of the changes of one resource.
 pub type WatchStream = Pin<Box<dyn Stream<Item = RawEvent> + Send>>;
 
-/// The API server, as its neighbours in the process see it.
+/// The interface through which other components in the process call the API server.
 #[async_trait]
 pub trait Backend: Send + Sync + 'static {
     /// Runs the whole pipeline; returns the JSON body, or the `Status` that a client would have got.

@@ -33,7 +33,7 @@ impl<K> Kind for K where
 {
 }
 
-/// How to change an object in part.
+/// A partial update of an object.
 #[derive(Clone, Debug)]
 pub enum Patch {
     Json(Value),
@@ -46,7 +46,7 @@ pub enum Patch {
     },
 }
 
-/// What becomes of the dependents of a deleted object.
+/// The propagation policy of a delete, which decides what happens to the object's dependents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub enum Propagation {
     Orphan,
@@ -59,9 +59,9 @@ pub enum Propagation {
 pub struct DeleteOptions {
     pub grace_period_seconds: Option<i64>,
     pub propagation: Option<Propagation>,
-    /// Only if the object still has this uid.
+    /// A precondition: the object is deleted only if it still has this UID.
     pub uid: Option<String>,
-    /// Only if the object still has this resourceVersion.
+    /// A precondition: the object is deleted only if it still has this resourceVersion.
     pub resource_version: Option<String>,
 }
 
@@ -85,7 +85,7 @@ pub fn is_invalid(status: &Status) -> bool {
     status.code == 422
 }
 
-/// A user's view of the API. Cheap to clone.
+/// A typed API client that acts as one user. Cheap to clone.
 #[derive(Clone)]
 pub struct Client {
     backend: Arc<dyn Backend>,
@@ -102,7 +102,7 @@ impl Client {
         }
     }
 
-    /// The same API as another user.
+    /// Returns a client of the same API server that acts as another user.
     pub fn as_user(&self, user: Arc<User>) -> Self {
         Self {
             user,
@@ -110,7 +110,7 @@ impl Client {
         }
     }
 
-    /// Every write of the answered client is rejected once the term of leadership behind `fence` has ended.
+    /// Returns a client whose writes are rejected once the leadership term of `fence` has ended.
     pub fn fenced(&self, fence: Option<Bytes>) -> Self {
         Self {
             fence,
@@ -127,12 +127,12 @@ impl Client {
             .await
     }
 
-    /// All objects of a namespace, or of the cluster: as they are now, where an informer shows them as they were.
+    /// Lists the objects of a namespace, or of the whole cluster. The result is current, unlike an informer's, which may lag.
     pub async fn list<K: Kind>(&self, namespace: Option<&str>) -> Result<Vec<K>, Status> {
         self.items(path::<K>(namespace, "", "")).await
     }
 
-    /// One object, for a user who may list but not get.
+    /// Fetches one object with a list request, for a user who may list but not get.
     pub async fn list_one<K: Kind>(
         &self,
         namespace: Option<&str>,
@@ -179,7 +179,7 @@ impl Client {
             .await
     }
 
-    /// `subresource` is empty for the object itself.
+    /// Patches an object or one of its subresources. `subresource` is empty for the object itself.
     pub async fn patch<K: Kind>(
         &self,
         namespace: Option<&str>,
@@ -268,7 +268,7 @@ impl Client {
         self.put(object, subresource).await
     }
 
-    /// Any request, any kind: for resources that are only known at run time.
+    /// Sends an untyped request, for resources that are known only at run time.
     pub async fn raw(
         &self,
         verb: Verb,
@@ -330,7 +330,7 @@ fn path<K: Kind>(namespace: Option<&str>, name: &str, subresource: &str) -> Stri
     path
 }
 
-/// A text as one segment of a path or one value of a query. Names of some kinds may hold `?`, `#` and spaces.
+/// Percent-encodes a string as one path segment or query value. Names of some kinds may contain `?`, `#` and spaces.
 pub fn escape(text: &str) -> Cow<'_, str> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~:".contains(&byte);
     if text.bytes().all(is_plain) {

@@ -1,7 +1,7 @@
-//! What became of the data of a deleted claim, and how the claim must be created again to get it back.
+//! Determines what happened to the data of a deleted claim, and how to recreate the claim to get the data back.
 //!
-//! A claim whose data still exists keeps `spec.volumeName`. No provisioner makes a volume for such a claim, so it gets its old data
-//! or stays Pending. Nothing is written here.
+//! A claim whose data still exists keeps `spec.volumeName`. No provisioner creates a volume for such a claim, so it gets its old data or
+//! stays Pending. This module writes nothing.
 
 use std::fmt::{self, Display, Formatter};
 
@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::Client;
 use crate::storage::{self, local};
 
-/// What binder and scheduler wrote on the claim; they write it again.
+/// The annotations that the binder and the scheduler set on a claim, and set again on a recreated one.
 const BINDING: [&str; 5] = [
     storage::BIND_COMPLETED,
     storage::BOUND_BY_CONTROLLER,
@@ -26,7 +26,8 @@ const BINDING: [&str; 5] = [
 /// After this time its node is taken to be down.
 const REPORT_TIMEOUT: SignedDuration = SignedDuration::from_secs(5);
 
-/// What a claim's PersistentVolume said when the claim was deleted. The claim does not tell, and the volume may be deleted too.
+/// The state of a claim's PersistentVolume at the time the claim was deleted. The claim does not record it, and the volume may have been
+/// deleted too.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct FormerVolume {
@@ -36,7 +37,7 @@ pub struct FormerVolume {
 }
 
 impl FormerVolume {
-    /// None unless `volume` is bound to the claim with that UID.
+    /// Extracts the state of `volume`. Returns `None` unless it is bound to the claim with the UID `claim_uid`.
     pub fn of(volume: &Value, claim_uid: &str) -> Option<Self> {
         let volume = PersistentVolume::deserialize(volume).ok()?;
         (storage::claim_ref(&volume)?.uid.as_deref() == Some(claim_uid)).then(|| Self {
@@ -120,7 +121,8 @@ pub async fn recover_claim(
     Ok((data, claim))
 }
 
-/// The only node whose report counts. Any other could attract the claim's pods by saying that it has the data.
+/// Returns the node that had the claim's local volume. Only its report is trusted, because any other node could attract the claim's pods by
+/// reporting that it has the data.
 fn former_node<'a>(claim: &'a PersistentVolumeClaim, former: &'a FormerVolume) -> Option<&'a str> {
     let annotation = |name| storage::annotation(&claim.metadata, name);
     let is_local = annotation(storage::STORAGE_PROVISIONER) == Some(local::DRIVER);
@@ -128,7 +130,7 @@ fn former_node<'a>(claim: &'a PersistentVolumeClaim, former: &'a FormerVolume) -
     former.node.as_deref().or(selected)
 }
 
-/// None if the PersistentVolume is about to disappear.
+/// Returns where the claim's data is, given its existing PersistentVolume. Returns `None` if that volume is about to disappear.
 fn in_volume(
     claim: &PersistentVolumeClaim,
     found: &PersistentVolume,
@@ -155,7 +157,8 @@ fn in_volume(
     }
 }
 
-/// The claim's PersistentVolume does not exist any more. `node` had it, if it was a local one.
+/// Returns where the claim's data is, given that its PersistentVolume no longer exists. `node` is the node that had the volume, if it was
+/// local.
 fn without_volume(
     claim: &PersistentVolumeClaim,
     former: &FormerVolume,
@@ -186,7 +189,7 @@ fn without_volume(
     }
 }
 
-/// `node` has or had the claim's local volume.
+/// Builds the claim to create in place of the `deleted` one. `node` has or had the claim's local volume.
 fn to_create(deleted: &Value, data: &ClaimData, node: Option<&str>) -> Value {
     let mut claim = deleted.clone();
     let mut remove = |parent: &str, names: &[&str]| {
@@ -221,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_persistent_volume_says_where_the_data_is() {
+    fn an_existing_persistent_volume_determines_where_a_deleted_claims_data_is() {
         let check = |policy: &str, change: Value, expect: Option<ClaimData>| {
             let mut volume = json!({"metadata": {"name": "v", "annotations": {storage::PROVISIONED_BY: "any"}},
                 "spec": {"persistentVolumeReclaimPolicy": policy, "claimRef": {"name": "c", "namespace": "ns", "uid": "u"}}});
@@ -252,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn the_former_volume_tells_what_the_claim_does_not() {
+    fn the_former_volume_supplies_the_node_and_reclaim_policy_of_a_deleted_claim() {
         let check = |driver: &str, policy: &str, node: Option<&str>, expect: &str| {
             let volume = json!({"metadata": {}, "spec": {"persistentVolumeReclaimPolicy": policy, "claimRef": {"uid": "u"},
                 "csi": {"driver": driver, "volumeHandle": "v"}, "nodeAffinity": {"required": {

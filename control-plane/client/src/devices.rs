@@ -9,21 +9,21 @@ use k8s_openapi::api::resource::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
-/// Keeps a claim while the scheduler's allocation stands in it. The ResourceClaim controller removes it.
+/// The finalizer that protects a claim while it holds the scheduler's allocation. The ResourceClaim controller removes it.
 pub const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
-/// Entries of `status.reservedFor`.
+/// The maximum number of entries in `status.reservedFor`.
 const CONSUMERS_LIMIT: usize = 256;
 
 /// Which ResourceClaim an entry of `spec.resourceClaims` stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClaimName<'a> {
-    /// One that the user made.
+    /// The name of a claim that the user created.
     Given(&'a str),
-    /// One that was made from a template; the pod must be its owner.
+    /// The name of a claim that was generated from a template. The pod must be its owner.
     Generated(&'a str),
-    /// It is still to be made from a template.
+    /// The claim has yet to be generated from a template.
     Pending,
-    /// The pod's status says that it needs none.
+    /// The pod's status says that no claim is needed for this entry.
     Unneeded,
 }
 
@@ -49,7 +49,7 @@ impl<'a> ClaimName<'a> {
     }
 }
 
-/// `spec.resourceClaims`.
+/// Returns the pod's `spec.resourceClaims`.
 pub fn pod_claims(pod: &Pod) -> &[PodResourceClaim] {
     let claims = pod.spec.as_ref().and_then(|s| s.resource_claims.as_deref());
     claims.unwrap_or_default()
@@ -79,7 +79,7 @@ pub fn is_made_for(claim: &ResourceClaim, pod: &Pod) -> bool {
     owning_pod(claim).is_some_and(|owner| pod.metadata.uid.as_ref() == Some(&owner.uid))
 }
 
-/// What makes the pod the owner of a claim.
+/// Returns the owner reference that makes the pod the owner of a claim.
 pub fn owner_reference(pod: &Pod) -> OwnerReference {
     OwnerReference {
         api_version: "v1".into(),
@@ -101,7 +101,7 @@ pub fn allocated_devices(allocation: &AllocationResult) -> &[DeviceRequestAlloca
     results.unwrap_or_default()
 }
 
-/// `status.reservedFor`.
+/// Returns the claim's consumers, `status.reservedFor`.
 pub fn consumers(claim: &ResourceClaim) -> &[ResourceClaimConsumerReference] {
     let status = claim.status.as_ref();
     let reserved = status.and_then(|status| status.reserved_for.as_deref());

@@ -46,7 +46,7 @@ impl EventRecorder {
         self.record_for(object.as_ref(), event_type, reason, message);
     }
 
-    /// As [`record`](Self::record), for an object that is not shared.
+    /// Like [`record`](Self::record), for an object that is not in an `Arc`.
     pub fn record_for<K: Kind>(
         &self,
         object: &K,

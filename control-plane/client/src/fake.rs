@@ -105,12 +105,12 @@ impl ObjectReader for Objects {
     }
 }
 
-/// A [`Backend`] that takes every write and remembers it: path and body.
+/// A [`Backend`] that accepts every write and records its path and body.
 #[derive(Default)]
 pub struct Calls(Mutex<Vec<(String, Value)>>);
 
 impl Calls {
-    /// What was written since the last time.
+    /// Returns and clears the recorded writes.
     pub fn take(&self) -> Vec<(String, Value)> {
         std::mem::take(&mut self.0.lock())
     }

@@ -1,13 +1,12 @@
-//! Shared informers: one indexed view of each resource, kept current by one stream, used by everyone.
+//! Shared informers: one indexed cache per resource, kept current by one watch and shared by all users.
 //!
-//! A reader sees a state that was true a moment ago; whoever must not act on stale state writes with a
-//! resourceVersion or uid precondition, as with client-go. Objects have no `managedFields` here, as in upstream's controllers:
-//! an update without them keeps those that are stored.
+//! A reader sees a slightly stale state. Code that must not act on stale state writes with a resourceVersion or UID precondition, as with
+//! client-go. Objects have no `managedFields` here, as in upstream's controllers, and an update without them keeps the stored ones.
 //!
 //! Objects of the numerous kinds are kept as the watch cache's bytes, and parsed while they are used (docs/adr/0088).
 //!
-//! A watch that ends is restarted, and an event handler that panics stops no other. Both show in [`Informers::health`], as does
-//! an object that cannot be decoded.
+//! A watch that ends is restarted, and an event handler that panics stops no other. Both show in [`Informers::health`], as does an object
+//! that cannot be decoded.
 //!
 //! Upstream: `staging/src/k8s.io/client-go/tools/cache`.
 
@@ -34,7 +33,8 @@ pub use store::PartialMetadata;
 use store::{AnyArc, Entry, Store};
 pub use summaries::{Summaries, Summary};
 
-/// Kinds that grow with the workloads, and that no frequent step lists. The others stay parsed.
+/// The kinds that are parsed on demand, because they grow with the workloads and no frequent step lists them. Objects of all other kinds
+/// stay parsed.
 const PARSED_ON_DEMAND: [&str; 8] = [
     "ControllerRevision",
     "Deployment",
@@ -45,10 +45,11 @@ const PARSED_ON_DEMAND: [&str; 8] = [
     "ReplicaSet",
     "Secret",
 ];
-/// Of each, the objects last used stay parsed: those of once to twice so much JSON, and of the largest recent read.
+/// The size of each kind's LRU cache of parsed objects, in bytes of JSON. The cache holds between one and two times this much, plus the
+/// largest recent read.
 const PARSED_BYTES_LIMIT: usize = 1 << 20;
 
-/// Namespace (empty for cluster-scoped kinds) and name.
+/// The key of an object: its namespace (empty for cluster-scoped kinds) and name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectKey {
     pub namespace: String,
@@ -74,7 +75,7 @@ impl ObjectKey {
         )
     }
 
-    /// The key of an object in JSON, which is not parsed for that.
+    /// Extracts the key from an object's JSON without parsing the whole object.
     pub fn of_json(json: &[u8]) -> Self {
         let text = |name| scan::metadata_text(json, name).unwrap_or_default();
         Self::new(text("namespace"), text("name"))
@@ -95,7 +96,7 @@ impl std::fmt::Display for ObjectKey {
     }
 }
 
-/// What happened to one object.
+/// A change of one object: an addition, an update or a deletion.
 #[derive(Debug)]
 pub enum Change<K> {
     Applied { old: Option<Arc<K>>, new: Arc<K> },
@@ -127,7 +128,7 @@ impl<K> Change<K> {
 type Callback<K> = Arc<dyn Fn(&Change<K>) + Send + Sync>;
 type IndexFunction<K> = fn(&K) -> Vec<String>;
 
-/// What is called for each change. No change is applied while it is locked for writing.
+/// The index functions and callbacks that run for each change. No change is applied while this is locked for writing.
 struct Handlers<K> {
     indexes: Vec<(&'static str, IndexFunction<K>)>,
     summarize: Option<fn(&K, &Entry) -> AnyArc>,
@@ -136,9 +137,9 @@ struct Handlers<K> {
 
 struct Shared<K> {
     store: RwLock<Store>,
-    /// By the entries' serial numbers.
+    /// The LRU cache of parsed objects, keyed by the serial numbers of their entries.
     parsed: Mutex<Lru<u64, AnyArc>>,
-    /// As the crate that started the informer compiled it (docs/adr/0002).
+    /// The function that parses an object. It is a pointer so that it is compiled in the crate that started the informer (docs/adr/0002).
     parse: fn(&[u8]) -> serde_json::Result<Arc<K>>,
     handlers: RwLock<Handlers<K>>,
     synced: watch::Sender<bool>,
@@ -154,7 +155,7 @@ impl<K> Clone for Informer<K> {
     }
 }
 
-/// The index that every informer has: uid of each owner.
+/// The name of the index that every informer has, which is keyed by the UID of each owner.
 const BY_OWNER: &str = "owner";
 
 impl<K: Kind> Informer<K> {
@@ -182,7 +183,7 @@ impl<K: Kind> Informer<K> {
         Some(self.object(&entry))
     }
 
-    /// Parses nothing.
+    /// Returns an object's cached metadata, without parsing the object.
     pub fn metadata(&self, key: &ObjectKey) -> Option<Arc<PartialMetadata>> {
         Some(self.store().get(key)?.metadata.clone())
     }
@@ -206,14 +207,14 @@ impl<K: Kind> Informer<K> {
         self.select(namespace, &[], |_| true)
     }
 
-    /// The same, parsed one at a time.
+    /// Iterates over the objects of a namespace, parsing them one at a time.
     pub fn iter_namespace(&self, namespace: &str) -> impl Iterator<Item = Arc<K>> {
         let entries = self.store().select(namespace, &[], &|_| true);
         entries.into_iter().map(|entry| self.object(&entry))
     }
 
-    /// The objects of a namespace that `matches` accepts. It is asked only about those with the rarest of the `required`
-    /// labels, and must check all of these itself.
+    /// Returns the objects of a namespace that `matches` accepts. `matches` is called only for objects that have the rarest of the
+    /// `required` labels, and must itself check all of those labels.
     pub fn select(
         &self,
         namespace: &str,
@@ -229,7 +230,7 @@ impl<K: Kind> Informer<K> {
         self.by_index(BY_OWNER, uid)
     }
 
-    /// Objects for which the named index answered `value`; none if there is no such index.
+    /// Returns the objects that the named index lists under `value`. The result is empty if there is no such index.
     pub fn by_index(&self, index: &str, value: &str) -> Vec<Arc<K>> {
         let entries = self.store().by_index(index, value);
         self.objects(&entries)
@@ -239,7 +240,7 @@ impl<K: Kind> Informer<K> {
         self.store().count_by_index(index, value)
     }
 
-    /// Adds an index; what is there already is indexed at once. The same name twice is the same index.
+    /// Adds an index and indexes the existing objects at once. Adding the same name again has no effect.
     pub fn add_index(&self, name: &'static str, values: IndexFunction<K>) {
         let mut handlers = self.0.handlers.write();
         if handlers.indexes.iter().any(|(known, _)| *known == name) {
@@ -253,8 +254,8 @@ impl<K: Kind> Informer<K> {
         handlers.indexes.push((name, values));
     }
 
-    /// Calls `callback` for every object that is there and for every change from now on, in order. It runs in the
-    /// stream's task, so it only puts a key into a queue and returns.
+    /// Calls `callback` for every existing object and then for every change, in order. The callback runs in the watch's task, so it should
+    /// only queue a key and return.
     pub fn on_change(&self, callback: impl Fn(&Change<K>) + Send + Sync + 'static) {
         self.add_callback(Arc::new(callback));
     }
@@ -276,7 +277,7 @@ impl<K: Kind> Informer<K> {
         handlers.callbacks.push(callback);
     }
 
-    /// Waits until everything that existed at the start is here.
+    /// Waits until the informer has received its initial list.
     pub async fn wait_synced(&self) {
         // The sender lives in self, so this cannot fail.
         let _ = self.0.synced.subscribe().wait_for(|synced| *synced).await;

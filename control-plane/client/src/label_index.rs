@@ -1,6 +1,6 @@
-//! Finds the objects that a selector may select, and the selectors that may select an object, without a look at all of them.
+//! Indexes that find the objects that a selector may match, and the selectors that may match an object, without scanning them all.
 //!
-//! Both indexes return candidates, which the caller still matches: labels are known here by their hashes.
+//! Both indexes know labels only by their hashes, so they return candidates that the caller must still match.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, Hash};
@@ -11,18 +11,18 @@ use foldhash::{HashMap, HashSet};
 
 use crate::ObjectKey;
 
-/// Key and value.
+/// The key and value of a label.
 pub type Label<'a> = (&'a str, &'a str);
 
-/// Stands for a whole namespace: no label has an empty key.
+/// The pseudo-label under which every object of a namespace is indexed. No real label has an empty key.
 const ANY: Label<'static> = ("", "");
 
-/// The labels as the indexes take them.
+/// Returns the labels as the key-value pairs that the indexes use.
 pub fn label_pairs(labels: &Labels) -> impl Iterator<Item = Label<'_>> {
     labels.iter().map(|(k, v)| (k.as_str(), v.as_str()))
 }
 
-/// Gives a map's memory back once most of it is unused. To be called after a removal.
+/// Shrinks a map once most of its capacity is unused. Call it after a removal.
 pub fn shrink<K: Eq + Hash, V, S: BuildHasher>(map: &mut std::collections::HashMap<K, V, S>) {
     if map.capacity() > 8 * map.len() + 8 {
         map.shrink_to(2 * map.len());
@@ -52,7 +52,7 @@ impl<T: Ord + Clone> LabelIndex<T> {
         }
     }
 
-    /// The objects with the rarest of the `required` labels; all of the namespace if none is required.
+    /// Returns the objects that have the rarest of the `required` labels, or all objects of the namespace if none is required.
     pub fn candidates(&self, namespace: &str, required: &[Label<'_>]) -> impl Iterator<Item = &T> {
         self.bucket(self.rarest(namespace, required))
     }
@@ -86,7 +86,7 @@ impl<T: Ord + Clone> LabelIndex<T> {
     }
 }
 
-/// The owners of selectors, each under one label that its selector requires.
+/// An index of the objects that own selectors, each listed under one label that its selector requires.
 #[derive(Debug, Default)]
 pub struct SelectorIndex {
     by_label: LabelIndex<Arc<ObjectKey>>,
@@ -94,7 +94,7 @@ pub struct SelectorIndex {
 }
 
 impl SelectorIndex {
-    /// `required` is none for an owner that is gone, or selects nothing.
+    /// Indexes `owner` by the labels that its selector requires. `required` is `None` if the owner was deleted or selects nothing.
     pub fn set(&mut self, owner: &ObjectKey, required: Option<&[Label<'_>]>) {
         if let Some((owner, hash)) = self.label_of.remove_entry(owner) {
             self.by_label.unlink(hash, &owner);
@@ -137,7 +137,7 @@ impl LabelInterner {
         labels
     }
 
-    /// A set has one user less. Unused sets are looked for once half of all may be so.
+    /// Records that a label set has lost one user. Unused sets are swept once half of all sets may be unused.
     pub fn release(&mut self) {
         self.releases += 1;
         if 2 * self.releases > self.sets.len() {
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_label_that_all_share_does_not_make_all_candidates() {
+    fn a_label_shared_by_all_objects_does_not_make_them_all_candidates() {
         let (mut pods, mut services) = (LabelIndex::default(), SelectorIndex::default());
         let service = |app: usize| ObjectKey::new("ns", app.to_string());
         for app in 0..1000 {

@@ -1,4 +1,4 @@
-//! What is computed from all objects of some kinds: once for each change of any of them, however often it is asked for.
+//! Memoizes a value computed from all objects of some kinds. It is recomputed once per change of any of them, however often it is read.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,10 +8,10 @@ use parking_lot::Mutex;
 
 use crate::ObjectReader;
 
-/// A value of objects of `N` built-in kinds. To look at it costs a few loads.
+/// A memoized value computed from the objects of `N` built-in kinds. Reading it costs a few atomic loads.
 pub struct Memoized<T, const N: usize> {
     changes: [Arc<AtomicU64>; N],
-    /// As of these changes.
+    /// The cached value, with the change counters of the kinds at the time it was computed.
     current: ArcSwap<([u64; N], T)>,
     preparing: Mutex<()>,
 }
@@ -26,7 +26,7 @@ impl<T: Clone + Default, const N: usize> Memoized<T, N> {
         }
     }
 
-    /// The value for the objects as they are now.
+    /// Returns the value for the current objects, recomputing it with `prepare` if they have changed.
     pub fn get(&self, prepare: impl FnOnce() -> T) -> T {
         let current = self.current.load();
         if current.0 == self.now() {

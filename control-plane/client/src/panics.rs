@@ -1,5 +1,5 @@
-//! Contains panics in the work on single objects: the other objects go on, and a health check fails until the work on that
-//! object has succeeded.
+//! Isolates panics in the work on single objects. Work on other objects continues, and a health check fails until the work on that object
+//! has succeeded.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use crate::informer::ObjectKey;
 
-/// Objects that are remembered; panics on further ones are only logged.
+/// The maximum number of objects whose panics are tracked. Panics on further objects are only logged.
 const REMEMBERED_LIMIT: usize = 1000;
 
 /// The objects on which work panicked when it was last tried.
@@ -24,7 +24,7 @@ impl Panics {
         Self { check, messages }
     }
 
-    /// Takes the outcome of `catch_unwind` around the work of `who` on one object. None if it panicked.
+    /// Records the result of `catch_unwind` around the work of `who` on one object. Returns `None` if the work panicked.
     pub fn record<T>(
         &self,
         who: &'static str,
@@ -48,7 +48,7 @@ impl Panics {
         None
     }
 
-    /// Reports another bug that concerns one object, until [`Self::forget`] or a success.
+    /// Reports a bug other than a panic for one object, until [`Self::forget`] is called or the work succeeds.
     pub(crate) fn fail(&self, who: &'static str, key: &ObjectKey, message: String) {
         tracing::error!("{message}");
         let mut messages = self.messages.lock();
@@ -58,7 +58,7 @@ impl Panics {
         }
     }
 
-    /// The object is no longer a problem.
+    /// Clears the failure that was recorded for an object.
     pub fn forget(&self, who: &'static str, key: &ObjectKey) {
         let mut messages = self.messages.lock();
         if !messages.is_empty() && messages.remove(&(who, key.clone())).is_some() {

@@ -1,5 +1,5 @@
-//! A work queue of keys, as in client-go: a key waits at most once, is never worked on twice at the same time, may be
-//! added with a delay, and backs off by itself while it keeps failing.
+//! A work queue of keys, as in client-go. A key is queued at most once, is never processed concurrently, may be added with a delay, and
+//! backs off while it keeps failing.
 //!
 //! Upstream: `staging/src/k8s.io/client-go/util/workqueue`.
 
@@ -15,21 +15,21 @@ use tokio::time::{Instant, sleep_until};
 
 /// Delay after the first failure of a key; doubles with each further one.
 const BASE_DELAY: Duration = Duration::from_millis(5);
-/// No key waits longer than this after a failure.
+/// The maximum backoff of a key after a failure.
 const MAX_DELAY: Duration = Duration::from_secs(1000);
-/// Delays come from users' numbers. A longer one is cut to this, which the clock can always add.
+/// The cap on delays, which come from user input. It is small enough to be added to the clock without overflow.
 const LONGEST_TIMER: Duration = Duration::from_secs(365 * 24 * 3600);
 
 struct State<T> {
     metrics: Option<Arc<QueueMetrics>>,
     ready: VecDeque<(T, Option<Queued>)>,
-    /// Everything in `ready`, and what was added while it was being worked on.
+    /// The keys that need processing: all in `ready`, and those that were added while being processed.
     dirty: HashSet<T>,
     working: HashMap<T, Option<Working>>,
     delayed: BTreeMap<Timer, T>,
     /// The one timer of each key in `delayed`.
     timers: HashMap<T, Timer>,
-    /// When a key was last taken, or came into the empty queue.
+    /// The time at which a key was last taken, or was added to the empty queue.
     moved: Instant,
     failures: HashMap<T, u32>,
     sequence: u64,
@@ -39,7 +39,7 @@ struct State<T> {
 /// When a key is due, and a number that makes the timer unique.
 type Timer = (Instant, u64);
 
-/// The queue. Cheap to clone.
+/// A deduplicating work queue with delays and backoff. Cheap to clone.
 pub struct WorkQueue<T>(Arc<(Mutex<State<T>>, Notify)>);
 
 impl<T> Clone for WorkQueue<T> {
@@ -71,7 +71,7 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
         Self(Arc::new((Mutex::new(state), Notify::new())))
     }
 
-    /// A queue that the controller manager's `workqueue_*` metrics show.
+    /// Creates a queue that appears under `name` in the controller manager's `workqueue_*` metrics.
     pub fn named(name: &str) -> Self {
         let queue = Self::new();
         queue.0.0.lock().metrics = Some(QueueMetrics::of_controller(name));
@@ -83,7 +83,8 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
         self.0.1.notify_one();
     }
 
-    /// Adds the key later. Only its earliest timer is kept, so each reconciliation sets again the timers that it still needs.
+    /// Adds the key after `delay`. Only a key's earliest timer is kept, so each reconciliation must set the timers that it still needs
+    /// again.
     pub fn add_after(&self, key: T, delay: Duration) {
         if delay.is_zero() {
             return self.add(key);
@@ -109,7 +110,7 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
         }
     }
 
-    /// Adds the key again later, the later the more often it has failed.
+    /// Requeues the key with a backoff that grows with its number of failures.
     pub fn retry(&self, key: T) {
         let delay = {
             let mut state = self.0.0.lock();
@@ -126,7 +127,7 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
         self.add_after(key, delay);
     }
 
-    /// The key worked out: its next failure is its first.
+    /// Resets the key's backoff after a success.
     pub fn forget(&self, key: &T) {
         self.0.0.lock().failures.remove(key);
     }
@@ -135,7 +136,7 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
         self.0.0.lock().failures.get(key).copied().unwrap_or(0)
     }
 
-    /// Keys that could be worked on now.
+    /// Returns the number of keys that are ready to be processed.
     pub fn len(&self) -> usize {
         self.0.0.lock().ready.len()
     }
@@ -144,7 +145,7 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
         self.len() == 0
     }
 
-    /// For how long keys have waited while none was taken.
+    /// Returns how long keys have been waiting without any being taken.
     pub fn stalled_for(&self) -> Duration {
         let state = self.0.0.lock();
         if state.ready.is_empty() {
@@ -154,7 +155,7 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
         }
     }
 
-    /// The next key, or none once the queue is closed. Every key taken must be given back with [`done`](Self::done).
+    /// Waits for the next key, or returns `None` once the queue is closed. Every key taken must be passed to [`done`](Self::done).
     pub async fn next(&self) -> Option<T> {
         loop {
             let notified = self.0.1.notified();
@@ -184,7 +185,7 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
         }
     }
 
-    /// Work on the key has ended; if it was added meanwhile, it is ready again.
+    /// Marks the key as processed. If it was added meanwhile, it becomes ready again.
     pub fn done(&self, key: &T) {
         let mut state = self.0.0.lock();
         state.working.remove(key);
@@ -195,7 +196,7 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
         }
     }
 
-    /// Ends every [`next`](Self::next), now and later.
+    /// Closes the queue, so that every current and future call of [`next`](Self::next) returns `None`.
     pub fn close(&self) {
         self.0.0.lock().closed = true;
         self.0.1.notify_waiters();
@@ -237,7 +238,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_key_waits_once_and_is_not_worked_on_twice() {
+    async fn a_key_is_queued_once_and_never_processed_concurrently() {
         let queue = WorkQueue::new();
         queue.add("a");
         queue.add("a");
@@ -259,7 +260,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn close_ends_waiters() {
+    async fn closing_the_queue_wakes_waiting_workers() {
         let queue = WorkQueue::<u8>::new();
         let waiting = tokio::spawn({
             let queue = queue.clone();

@@ -1,7 +1,7 @@
-//! Reads objects into k8s-openapi's types, also those that lack a time which these types require.
+//! Deserializes objects into k8s-openapi's types, including objects that lack a timestamp that these types require.
 //!
-//! Upstream's types have a zero time, so that a client may leave out a condition's `lastTransitionTime`. One such object
-//! must not hide from the controllers.
+//! Upstream's types have a zero time, so a client may omit a condition's `lastTransitionTime`. Such an object must not be invisible to the
+//! controllers.
 
 use api_machinery::scan;
 use serde::de::DeserializeOwned;
@@ -10,10 +10,11 @@ use serde_json::Value;
 /// Upstream's zero time.
 const ZERO: &str = "0001-01-01T00:00:00Z";
 
-/// Leaves `managedFields` out.
+/// Deserializes an object without its `managedFields`.
 ///
 /// # Errors
-/// What is wrong with the object as it is.
+///
+/// Returns the parse error of the original JSON if the object is invalid even with missing timestamps filled in.
 pub(crate) fn read<T: DeserializeOwned>(json: &[u8]) -> serde_json::Result<T> {
     let without = scan::take_managed_fields(json);
     let json = without.as_ref().map_or(json, |(_, rest)| rest);

@@ -15,34 +15,34 @@ use serde_json::Value;
 pub struct ChangedObjects {
     /// The value of [`ObjectReader::changes`] that these changes lead to.
     pub revision: u64,
-    /// The changes are no longer known, so `objects` has all objects that exist, changed or not.
+    /// Whether the individual changes are no longer known, so that `objects` holds all existing objects, changed or not.
     pub is_full_list: bool,
-    /// Each object once, in its newest state.
+    /// The changed objects, each listed once in its latest state.
     pub objects: Vec<ChangedObject>,
 }
 
 /// The newest state of one object.
 #[derive(Debug)]
 pub struct ChangedObject {
-    /// Empty for cluster-scoped kinds.
+    /// The object's namespace, which is empty for cluster-scoped kinds.
     pub namespace: String,
     pub name: String,
     /// The revision of its last change.
     pub revision: u64,
-    /// None if it was deleted.
+    /// The object's JSON, or `None` if it was deleted.
     pub json: Option<Bytes>,
 }
 
-/// What parts inside the API server may read without a request: the watch caches. They hold no Events.
+/// Read access to the watch caches for components inside the API server, without a request. The caches hold no Events.
 #[async_trait]
 pub trait ObjectReader: Send + Sync + 'static {
-    /// From the cache, as it is now. `namespace` is empty for cluster-scoped kinds.
+    /// Returns an object from the cache. `namespace` is empty for cluster-scoped kinds.
     fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Arc<Value>>;
 
-    /// From the cache, as it is now. `None` is all namespaces.
+    /// Lists objects from the cache. A `namespace` of `None` means all namespaces.
     fn list(&self, group: &str, plural: &str, namespace: Option<&str>) -> Vec<Arc<Value>>;
 
-    /// The same, but objects that do not hold `name` as a string may be left out, which saves parsing them.
+    /// Like `list`, but may omit objects that do not contain `name` as a string, which saves parsing them.
     fn list_naming(
         &self,
         group: &str,
@@ -66,10 +66,11 @@ pub trait ObjectReader: Send + Sync + 'static {
             .any(|pod| pod["spec"]["nodeName"] == node && test(pod))
     }
 
-    /// Another number after each change of any object of a built-in kind: what was computed from them is good while it stays.
+    /// Returns a counter that changes whenever any object of a built-in kind changes. Values computed from those objects stay valid while
+    /// it is unchanged.
     fn changes(&self, group: &str, plural: &str) -> Arc<AtomicU64>;
 
-    /// What changed since [`Self::changes`] was `revision`. Without a revision, the result is a full list.
+    /// Returns the objects that changed since [`Self::changes`] was `revision`. Without a revision, the result is a full list.
     fn changed_since(&self, group: &str, plural: &str, revision: Option<u64>) -> ChangedObjects;
 
     /// Waits until the cache holds every write acknowledged before this call, then reads.

@@ -1,7 +1,7 @@
-//! Claims and volumes, pure: who belongs to whom, and which volume suits which claim.
+//! Pure rules for claims and volumes: which are bound to each other, and which volume matches which claim.
 //!
-//! The binder decides by it for claims that bind at once, the scheduler for those that wait for a pod, so that both mean the
-//! same. It knows no informer and writes nothing.
+//! The binder uses them for claims that bind immediately, and the scheduler for claims that wait for a pod, so that both agree. This module
+//! uses no informer and writes nothing.
 //!
 //! Upstream: `staging/src/k8s.io/component-helpers/storage/volume`.
 
@@ -30,7 +30,7 @@ pub fn annotation<'a>(metadata: &'a ObjectMeta, name: &str) -> Option<&'a str> {
     metadata.annotations.as_ref()?.get(name).map(String::as_str)
 }
 
-/// The StorageClass that a claim names, `Some("")` where it wants a volume without class, nothing where it says nothing.
+/// Returns the StorageClass that a claim names: `Some("")` if it wants a volume without a class, and `None` if it does not say.
 pub fn claim_class(claim: &PersistentVolumeClaim) -> Option<&str> {
     let named = || claim.spec.as_ref()?.storage_class_name.as_deref();
     annotation(&claim.metadata, BETA_STORAGE_CLASS).or_else(named)
@@ -50,7 +50,7 @@ pub fn volume_name(claim: &PersistentVolumeClaim) -> Option<&str> {
     name.filter(|name| !name.is_empty())
 }
 
-/// Where a volume is in its life; empty while nobody has looked at it.
+/// Returns the volume's `status.phase`, which is empty until it is first set.
 pub fn volume_phase(volume: &PersistentVolume) -> &str {
     let status = volume.status.as_ref();
     status.and_then(|s| s.phase.as_deref()).unwrap_or_default()
@@ -61,7 +61,7 @@ pub fn is_leaving(volume: &PersistentVolume) -> bool {
     volume.metadata.deletion_timestamp.is_some() && volume_phase(volume) == "Released"
 }
 
-/// What becomes of a volume whose claim is gone.
+/// Returns the volume's reclaim policy, which decides what happens to it after its claim is deleted.
 pub fn reclaim_policy(volume: &PersistentVolume) -> &str {
     let spec = volume.spec.as_ref();
     let policy = spec.and_then(|s| s.persistent_volume_reclaim_policy.as_deref());
@@ -97,7 +97,7 @@ pub fn waits_for_consumer(class: &StorageClass) -> bool {
     class.volume_binding_mode.as_deref() == Some(WAIT_FOR_FIRST_CONSUMER)
 }
 
-/// Whether claims that name no class may get this one.
+/// Returns whether the StorageClass is a default class, which claims without a class may get.
 pub fn is_default_class(class: &StorageClass) -> bool {
     let names = [IS_DEFAULT_CLASS, BETA_IS_DEFAULT_CLASS];
     names
@@ -105,7 +105,7 @@ pub fn is_default_class(class: &StorageClass) -> bool {
         .any(|name| annotation(&class.metadata, name) == Some("true"))
 }
 
-/// Whether the volume is kept for the claim or bound to it. A volume that a user reserved names no uid yet.
+/// Returns whether the volume is reserved for the claim or bound to it. A volume that a user reserved has no claim UID yet.
 pub fn is_reserved(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let Some(reference) = claim_ref(volume) else {
         return false;
@@ -116,12 +116,12 @@ pub fn is_reserved(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> 
         && (uid.is_none() || uid == claim.metadata.uid.as_deref())
 }
 
-/// The claim that a volume is kept for or bound to.
+/// Returns the reference to the claim for which a volume is reserved or to which it is bound.
 pub fn claim_ref(volume: &PersistentVolume) -> Option<&ObjectReference> {
     volume.spec.as_ref()?.claim_ref.as_ref()
 }
 
-/// The same, as informers name it.
+/// Returns the informer key of the claim for which a volume is reserved or to which it is bound.
 pub fn claim_key(volume: &PersistentVolume) -> Option<ObjectKey> {
     let reference = claim_ref(volume)?;
     let part = |part: &Option<String>| part.clone().unwrap_or_default();
@@ -138,7 +138,7 @@ pub fn is_reachable(volume: &PersistentVolume, node_labels: &BTreeMap<String, St
     required.is_none_or(|selector| node_selector_matches(selector, "", node_labels))
 }
 
-/// The volume as it is to be written, so that it belongs to the claim; nothing where it does already.
+/// Returns the volume updated to be bound to the claim, or `None` if it already is.
 pub fn bind(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<PersistentVolume> {
     let is_reserved = is_reserved(volume, claim);
     if is_reserved && claim_ref(volume).is_some_and(|r| r.uid == claim.metadata.uid) {

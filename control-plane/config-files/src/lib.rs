@@ -50,7 +50,7 @@ impl ConfigError {
         }
     }
 
-    /// The same error, of something that `parent` holds or names.
+    /// Returns the error with `parent` prepended to its field path.
     pub fn below(self, parent: impl Display) -> Self {
         match self {
             Self::Field { field, reason } => Self::field(format!("{parent}.{field}"), reason),
@@ -66,7 +66,7 @@ impl ConfigError {
     }
 }
 
-/// An error about `field` unless the condition holds.
+/// Returns an error about `field` with `reason`, unless `holds` is true.
 pub fn require(holds: bool, field: &str, reason: impl Display) -> Result<(), ConfigError> {
     holds
         .then_some(())
@@ -90,19 +90,19 @@ pub fn read(path: &Path) -> Result<String, ConfigError> {
     })
 }
 
-/// A path that `file` names: a relative one starts at the file's directory.
+/// Resolves a path that is named in `file`. A relative path starts at that file's directory.
 pub fn beside(file: &Path, named: &Path) -> PathBuf {
     file.parent().unwrap_or(file).join(named)
 }
 
-/// YAML or JSON. As in Go, a field without a value is absent.
+/// Parses YAML or JSON. As in Go, a field without a value counts as absent.
 pub fn parse(text: &str) -> Result<Value, ConfigError> {
     let mut document = single_document(text)?;
     drop_nulls(&mut document);
     Ok(document)
 }
 
-/// The one document of a file. Empty ones do not count, such as that after a final `---`.
+/// Parses the single document of a file. Empty documents, such as one after a final `---`, are ignored.
 pub fn single_document<T: DeserializeOwned + Default>(text: &str) -> Result<T, ConfigError> {
     let mut documents = serde_saphyr::from_multiple(text).map_err(|error| {
         // The other lines quote the file, which may hold credentials.

@@ -1,4 +1,5 @@
-//! A configuration that follows its file. A file that is invalid or gone changes nothing, and fails a health check.
+//! A configuration that is reloaded when its file changes. An invalid or missing file leaves the configuration unchanged and fails a health
+//! check.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const FIX: &str =
     "correct the file; its last valid content stays in effect, but a restart would fail";
 
-/// From the file's text, and the configuration that it replaces.
+/// A function that parses a configuration from the file's text, given the configuration that it replaces.
 type Parse<T> = dyn Fn(&str, Option<&T>) -> Result<T, ConfigError> + Send + Sync;
 
 /// The configuration in effect. All clones see a change.
@@ -23,13 +24,13 @@ pub struct Reloadable<T>(Arc<Shared<T>>);
 
 struct Shared<T> {
     current: ArcSwap<T>,
-    /// What `current` was made from.
+    /// The file content from which `current` was parsed.
     text: Mutex<String>,
     file: Option<(PathBuf, Box<Parse<T>>)>,
 }
 
 impl<T: 'static> Reloadable<T> {
-    /// One without a file.
+    /// Creates a constant configuration that has no file.
     pub fn fixed(value: T) -> Self {
         Self(Arc::new(Shared {
             current: ArcSwap::from_pointee(value),
@@ -59,7 +60,7 @@ impl<T: 'static> Reloadable<T> {
         self.0.file.is_some()
     }
 
-    /// Of the file's content that is in effect.
+    /// Returns the fingerprint of the file content that is in effect, or `None` if there is no file.
     pub fn fingerprint(&self) -> Option<String> {
         self.has_file().then(|| fingerprint(&self.0.text.lock()))
     }

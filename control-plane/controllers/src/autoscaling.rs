@@ -1,8 +1,8 @@
-//! HorizontalPodAutoscaler: as many pods as their work needs.
+//! The HorizontalPodAutoscaler controller: scales workloads to match their load.
 //!
-//! Each autoscaler is looked at once in a period. Its metrics say how many replicas they ask for (`evaluate`, `calculate`); its past
-//! and its limits say how much of that may be done now (`history`); the target is told by its `scale` subresource (`target`). Nothing
-//! is written but that number and the autoscaler's status.
+//! Each autoscaler is reconciled once per period. Its metrics propose a number of replicas (`evaluate`, `calculate`), its history and
+//! limits decide how much of that may be applied now (`history`), and the result is written to the target's `scale` subresource (`target`).
+//! Nothing is written except that number and the autoscaler's status.
 //!
 //! Upstream: `pkg/controller/podautoscaler`.
 
@@ -64,7 +64,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     })
 }
 
-/// When each autoscaler is looked at again: a period from now, however many reasons there are.
+/// The resync timers of the autoscalers. Each autoscaler is requeued once, a period later, however many events ask for it.
 struct ResyncTimers {
     queue: Queue,
     period: Duration,
@@ -90,7 +90,7 @@ struct Autoscaling {
     pods: Informer<Pod>,
     kinds: Kinds,
     past: Mutex<HashMap<ObjectKey, History>>,
-    /// Which pods each autoscaler was last seen to scale.
+    /// The last seen pod selector of each autoscaler's target.
     selectors: Mutex<selectors::Selectors>,
 }
 
@@ -117,12 +117,12 @@ impl Controller for Autoscaling {
     }
 }
 
-/// What there is to do before any metric is asked for.
+/// The decision that is made from the current replica count, before any metric is fetched.
 #[derive(Debug, PartialEq, Eq)]
 enum Start {
-    /// Somebody has scaled to zero by hand.
+    /// Scaling is disabled, because the target was manually scaled to zero.
     Disabled,
-    /// Out of bounds: to the nearest one.
+    /// The replica count is out of bounds. Holds the nearest bound to scale to, and the reason.
     Into(i32, &'static str),
     Measure,
 }
@@ -226,7 +226,7 @@ impl Autoscaling {
         Ok(desired.cmp(&current))
     }
 
-    /// Tells the target its number of replicas, and everybody why.
+    /// Sets the target's number of replicas, and reports the reason.
     async fn rescale(
         &self,
         scaler: &Arc<HorizontalPodAutoscaler>,
@@ -253,7 +253,7 @@ impl Autoscaling {
         Ok(())
     }
 
-    /// How much of a recommendation may be done now.
+    /// Applies stabilization and scaling limits to a recommendation, and returns the number of replicas allowed now.
     fn hold(
         &self,
         key: &ObjectKey,
@@ -271,7 +271,7 @@ impl Autoscaling {
         held.replicas
     }
 
-    /// The replicas that the metrics ask for, the metric that asks for most, and what was measured.
+    /// Evaluates all metrics. Returns the proposed replicas, the metric that proposes the most, and the measured values.
     async fn measure(
         &self,
         key: &ObjectKey,
@@ -339,7 +339,8 @@ impl Autoscaling {
         }
     }
 
-    /// The pods that are scaled, unless another autoscaler scales them too: then event, condition, why, and the condition's message.
+    /// Returns the pods that are scaled. Fails if the selector is unusable or another autoscaler also selects them, with the event's
+    /// reason, the condition's reason, the cause and the condition's message.
     fn pods_of(&self, key: &ObjectKey, selector: &str) -> Result<Vec<Arc<Pod>>, SelectorFailure> {
         if selector.is_empty() {
             let message = "the HPA target's scale is missing a selector";
@@ -378,7 +379,7 @@ impl Autoscaling {
 
 type SelectorFailure = (&'static str, &'static str, String, String);
 
-/// Of all metrics the one that asks for most counts. Where one is not known, replicas may go up but not down.
+/// Picks the largest proposal among all metrics. If any metric is unavailable, the replicas may go up but not down.
 fn most(
     evaluated: Vec<Result<Proposal, Failure>>,
     current: i32,

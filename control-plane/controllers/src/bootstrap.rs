@@ -1,5 +1,5 @@
-//! Bootstrap tokens, by which new nodes join: `signer` lets whoever has a token trust `cluster-info`, `cleaner` deletes
-//! tokens that have expired. Here: what both read from a token's Secret.
+//! The controllers of bootstrap tokens, with which new nodes join. `signer` lets the holder of a token trust `cluster-info`, and `cleaner`
+//! deletes expired tokens. This module reads a token's Secret for both.
 //!
 //! Upstream: `pkg/controller/bootstrap`.
 
@@ -29,12 +29,12 @@ fn data<'a>(secret: &'a Secret, key: &str) -> &'a str {
         .unwrap_or_default()
 }
 
-/// When a token ends.
+/// The expiration of a bootstrap token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Expiry {
     Never,
     At(Timestamp),
-    /// What is written there is no time: as upstream, such a token has expired.
+    /// The expiration is not a valid time. As in upstream, such a token counts as expired.
     Unreadable,
 }
 
@@ -59,7 +59,7 @@ mod tests {
     use k8s_openapi::ByteString;
 
     #[test]
-    fn what_cannot_be_read_has_expired() {
+    fn a_token_with_an_unparsable_expiration_counts_as_expired() {
         let now = Timestamp::from_second(1000).expect("a time");
         let check = |text: &str, expect| {
             let mut secret = Secret::default();

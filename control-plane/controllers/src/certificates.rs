@@ -1,6 +1,7 @@
-//! CertificateSigningRequests: approves what nodes ask for themselves, signs what was approved, and clears away the rest.
+//! The CertificateSigningRequest controllers: they approve the requests that nodes make for themselves, sign approved requests, and delete
+//! old ones.
 //!
-//! Three controllers over one kind; `request` reads what is asked for, `signing` makes the certificate.
+//! These are three controllers over one kind. `request` parses a request, and `signing` builds the certificate.
 //!
 //! Upstream: `pkg/controller/certificates`.
 

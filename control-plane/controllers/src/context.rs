@@ -1,6 +1,6 @@
-//! What every controller is handed: its view of the API, the shared informers, its event recorder, the clock.
+//! The context that every controller receives: its API client, the shared informers, its event recorder and the clock.
 //!
-//! A controller gets nothing else, so all it can depend on is the state of the cluster.
+//! A controller gets nothing else, so it can depend only on the state of the cluster.
 
 use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
@@ -19,20 +19,20 @@ use crate::error::Outcome;
 use crate::options::Options;
 use crate::support::{Churn, PodSummary};
 
-/// The time, handed in so that tests can move it.
+/// A source of the current time, injected so that tests can control it.
 pub(crate) type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
-/// The keys that a controller has to look at.
+/// The work queue of keys that a controller has to reconcile.
 pub(crate) type Queue = WorkQueue<ObjectKey>;
 
-/// One controller: brings what belongs to one key closer to what its object asks for. Called again for every change,
-/// never twice at once for the same key.
+/// A controller, which reconciles one key at a time towards the state that its object specifies. It is called again for every change, and
+/// never concurrently for the same key.
 #[async_trait]
 pub(crate) trait Controller: Send + Sync + 'static {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome;
 }
 
-/// See the module's documentation. Cheap to clone.
+/// The dependencies of a controller: its API client, the shared informers, its event recorder and the clock. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) client: Client,
@@ -40,9 +40,9 @@ pub(crate) struct Context {
     pub(crate) recorder: EventRecorder,
     pub(crate) clock: Clock,
     pub(crate) options: Arc<Options>,
-    /// Shared by all controllers, and measured once one of them batches.
+    /// The measure of the cluster's churn, shared by all controllers. Measuring starts when the first controller uses batching.
     pub(crate) churn: Arc<OnceLock<Arc<Churn>>>,
-    /// Of all controllers and their tasks.
+    /// The health checks of all controllers and their tasks.
     pub(crate) health: Health,
     pub(crate) tasks: TaskTracker,
     pub(crate) shutdown: CancellationToken,
@@ -61,7 +61,7 @@ impl Context {
         Summaries::new(self.informer())
     }
 
-    /// Runs what `start` makes beside the workers until shutdown, and again whenever it ends or panics.
+    /// Runs the future that `start` returns alongside the workers until shutdown, and restarts it whenever it ends or panics.
     pub(crate) fn keep_running<F, E>(
         &self,
         name: &'static str,
@@ -83,12 +83,12 @@ pub(crate) fn enqueue_on_change<K: Kind>(informer: &Informer<K>, queue: &Queue) 
     informer.on_change(move |change| queue.add(ObjectKey::of(change.object().as_ref())));
 }
 
-/// From now until `at`; zero when that has passed.
+/// Returns the duration from `now` until `at`, or zero if `at` has passed.
 pub(crate) fn until(now: Timestamp, at: Timestamp) -> Duration {
     Duration::try_from(at.duration_since(now)).unwrap_or(Duration::ZERO)
 }
 
-/// A time plus a duration, where users choose either. It stops at the ends of the calendar.
+/// Adds a duration to a time, saturating at the ends of the calendar, because users control both values.
 pub(crate) fn after(time: Timestamp, duration: SignedDuration) -> Timestamp {
     time.checked_add(duration)
         .unwrap_or(if duration.is_negative() {

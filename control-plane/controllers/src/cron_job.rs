@@ -25,7 +25,7 @@ use crate::error::Outcome;
 use crate::support::{Meta, controller_of, is_controlled_by, is_namespace_terminating, resolve};
 use due::{Due, SkipReason};
 
-/// Added to each wait, so that the scheduled time has surely come.
+/// The margin added to each wait, so that the scheduled time has certainly been reached.
 const SKEW: Duration = Duration::from_millis(100);
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -62,7 +62,8 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     })
 }
 
-/// A new schedule is first looked at when it is next due. Otherwise the edit would start a job for a time in the past.
+/// Returns when a changed schedule is next due, which is when the CronJob is first reconciled. Otherwise the edit would start a job for a
+/// time in the past.
 fn first_run_of_new_schedule(
     change: &Change<CronJob>,
     default_zone: &str,
@@ -130,7 +131,7 @@ fn is_active(cron_job: &CronJob, job: &Job) -> bool {
     active.any(|reference| reference.uid.as_deref() == Some(job.uid()))
 }
 
-/// Whether a job runs that its CronJob does not name.
+/// Returns whether a job is unfinished but missing from its CronJob's list of active jobs.
 fn is_forgotten(cron_job: &CronJob, job: &Job) -> bool {
     !is_active(cron_job, job) && due::end_of(job).is_none()
 }

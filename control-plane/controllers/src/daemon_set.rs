@@ -83,7 +83,8 @@ struct DaemonSetController {
     revisions: Informer<ControllerRevision>,
     expectations: Arc<Expectations>,
     pod_control: PodControl,
-    /// By the uid and generation of the set, and the node. A corrected set does not wait for the failures of before.
+    /// The backoff after failed pods, keyed by the set's UID and generation and the node. A corrected set does not wait for earlier
+    /// failures.
     failed_pods: Backoff<(String, i64, String)>,
 }
 
@@ -191,7 +192,7 @@ impl DaemonSetController {
         claim_objects(&self.context.client, set, selector, candidates, None).await
     }
 
-    /// The set's pods by the node that they are on or meant for, and every node with its verdict.
+    /// Groups the set's pods by the node that they are on or meant for, and gives every node its placement.
     fn by_node(&self, set: &DaemonSet, pods: &[Arc<Pod>]) -> BTreeMap<String, NodePods> {
         let mut by_node: BTreeMap<String, NodePods> = BTreeMap::new();
         for node in self.nodes.list() {
@@ -344,7 +345,8 @@ impl DaemonSetController {
         truncate_history(&self.context.client, history, limit, used).await
     }
 
-    /// Every pod counts here. The status is about each node's oldest pod, but a rollout with a surge waits for the newest.
+    /// Requeues the set for when its next pod becomes available. All pods count: the status considers each node's oldest pod, but a rollout
+    /// with a surge waits for the newest.
     fn wake_when_available(
         &self,
         key: &ObjectKey,

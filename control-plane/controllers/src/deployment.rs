@@ -1,7 +1,7 @@
-//! Deployment: rolls ReplicaSets over from one pod template to the next.
+//! The Deployment controller: rolls ReplicaSets over from one pod template to the next.
 //!
-//! Each template is one ReplicaSet, named after the template's hash, so doing the same thing twice is harmless. What to
-//! scale is decided in `plan`, what to say about it in `status`, how revisions are counted in `revision`.
+//! Each template has one ReplicaSet, named after the template's hash, so repeating a step is harmless. `plan` decides what to scale,
+//! `status` computes the status, and `revision` counts revisions.
 //!
 //! Upstream: `pkg/controller/deployment`.
 
@@ -73,13 +73,14 @@ fn selector(deployment: &Deployment) -> Outcome<Selector> {
     Selector::new(deployment.spec.as_ref().map(|s| &s.selector))
 }
 
-/// Steps of a rolling update that need no news of pods between them: up, down, and up into the room that this made.
+/// The number of rolling update steps that can be taken without waiting for pod changes: scale up, scale down, and scale up into the freed
+/// room.
 const STEPS_AT_ONCE: usize = 3;
 
-/// A new deployment waits this long for a set that a former one of its name left behind: to be shown as an orphan, or to go.
+/// How long a new Deployment waits for a ReplicaSet that an earlier Deployment of the same name left behind to be orphaned or deleted.
 const ADOPTION_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
 
-/// Whether the set of the same template is one that a former deployment of this name had.
+/// Returns whether the ReplicaSet has this Deployment's template and was left behind by an earlier Deployment of the same name.
 fn is_left_behind(set: &ReplicaSet, deployment: &Deployment) -> bool {
     let of_former = controller_of(set).is_none_or(|owner| {
         owner.kind == Deployment::KIND
@@ -200,7 +201,7 @@ impl DeploymentController {
         Ok(())
     }
 
-    /// Changes only the deployment. The rollout follows from that change.
+    /// Rolls the Deployment back to the revision `to`. Only the Deployment is updated, and the rollout follows from that change.
     async fn roll_back(&self, rollout: &mut Rollout, to: i64) -> Outcome {
         self.ensure_new(rollout).await?;
         let mut changed = rollout.deployment.clone();
@@ -309,7 +310,7 @@ impl DeploymentController {
         self.set_revision(&mut rollout.deployment, new, found).await
     }
 
-    /// Writes the new set's revision, and with it the `status`, if either is news.
+    /// Writes the new ReplicaSet's revision to the Deployment, together with `status`, if either has changed.
     async fn set_revision(
         &self,
         deployment: &mut Deployment,
@@ -387,8 +388,9 @@ impl DeploymentController {
         Ok(())
     }
 
-    /// The name is taken: by our own set that the informer does not show yet, or by one of another template, whose hash
-    /// collides; then the next attempt hashes with a higher collision count.
+    /// Handles a name conflict when creating a ReplicaSet. The name belongs either to this Deployment's own set, which the informer does
+    /// not show yet, or to a set of another template whose hash collides. In that case the next attempt hashes with a higher collision
+    /// count.
     async fn meet_existing(
         &self,
         rollout: &mut Rollout,

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::support::{Meta, is_terminal, node_name};
 
-/// None of the pod's containers runs, or ever will.
+/// Returns whether none of the pod's containers is running or will ever run.
 fn is_done(pod: &Pod) -> bool {
     is_terminal(pod) || pod.is_deleting() && node_name(pod).is_empty()
 }

@@ -1,7 +1,7 @@
-//! PodDisruptionBudgets: how many more pods may be taken down just now.
+//! The PodDisruptionBudget controller: computes how many more pods may be disrupted now.
 //!
-//! The eviction API reads the response from the budget's status, and takes one off for each eviction it grants; the next
-//! change of a pod brings the numbers up to date again.
+//! The eviction API reads that number from the budget's status, and decrements it for each eviction that it grants. The next change of a
+//! pod brings the numbers up to date again.
 //!
 //! Upstream: `pkg/controller/disruption`.
 
@@ -82,7 +82,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     })
 }
 
-/// Puts the budgets into the queue that select a pod with this namespace and these labels.
+/// A function that queues the budgets that select a pod with this namespace and these labels.
 type Enqueue = Arc<dyn Fn(&str, &BTreeMap<String, String>) + Send + Sync>;
 
 fn to_budgets(
@@ -106,7 +106,7 @@ fn budgets_of(
     budgets
 }
 
-/// A changed generation may be a changed number of replicas: the budgets of the owner's pods are looked at again.
+/// Requeues the budgets of an owner's pods whenever the owner's generation changes, because its number of replicas may have changed.
 fn on_scale<K: Kind>(context: &Context, enqueue: Enqueue) {
     let budgets = context.informer::<PodDisruptionBudget>();
     let (sets, pods) = (context.informer::<ReplicaSet>(), context.pod_summaries());
@@ -231,7 +231,7 @@ impl DisruptionController {
         Ok(())
     }
 
-    /// How many pods there should be, and how many of them healthy.
+    /// Returns the expected number of pods, and how many of them must be healthy.
     async fn expected(&self, budget: &PodDisruptionBudget, pods: &[Arc<Pod>]) -> Outcome<Expected> {
         if !budget::needs_scale(budget) {
             return budget::expected(budget, crate::support::count(pods.len()), Vec::new());
@@ -263,7 +263,8 @@ impl DisruptionController {
         )
     }
 
-    /// The uid of what decides about the number of an owner's pods, and that number. None if the owner is gone.
+    /// Returns the UID of the workload that determines the number of an owner's pods, and that number. Returns `None` if the owner was
+    /// deleted.
     async fn scale(
         &self,
         namespace: &str,
@@ -292,7 +293,7 @@ impl DisruptionController {
         Ok(replicas.map(|replicas| (owner.uid.clone(), replicas)))
     }
 
-    /// Any other kind is asked for its scale subresource.
+    /// Reads the replicas of an owner of any other kind from its scale subresource.
     async fn scale_of_any(&self, namespace: &str, owner: &OwnerReference) -> Outcome<Option<i32>> {
         let client = &self.context.client;
         let api_version = owner.api_version.as_str();
@@ -327,6 +328,8 @@ impl DisruptionController {
         )))
     }
 
+    /// Fails unless the resource has a scale subresource.
+    ///
     /// Upstream: `implementsScale`.
     async fn require_scale(&self, resource: &ApiResource) -> Outcome {
         let served = kinds(&self.context.client, &resource.group, &resource.version).await?;

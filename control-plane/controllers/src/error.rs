@@ -1,8 +1,8 @@
-//! Why a reconciliation failed. It is tried again later either way; the kind only decides how loudly.
+//! The errors of a reconciliation. Every failure is retried, and the kind of error only decides how it is logged.
 
 use api_machinery::Status;
 
-/// What can go wrong while one key is reconciled.
+/// An error in the reconciliation of one key.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     /// The API refused a request.
@@ -11,7 +11,7 @@ pub(crate) enum Error {
     /// The object asks for something that has no meaning, e.g. a selector with an unknown operator.
     #[error("{0}")]
     Invalid(String),
-    /// What is needed is not there yet; the work goes on later.
+    /// A prerequisite does not exist yet, so the reconciliation is retried later.
     #[error("{0}")]
     NotReady(String),
     /// A certificate or key could not be made.
@@ -22,8 +22,8 @@ pub(crate) enum Error {
 }
 
 impl Error {
-    /// Ordinary on the way to convergence: another writer was faster, the own last write is not seen yet, or the object is gone
-    /// already, or going with its namespace.
+    /// Returns whether the error is normal during convergence: another writer was faster, the controller's own last write is not visible
+    /// yet, or the object is already deleted or being deleted with its namespace.
     pub(crate) fn is_routine(&self) -> bool {
         match self {
             Self::Api(status) => {

@@ -1,8 +1,8 @@
-//! Garbage collector: deletes objects whose owners are gone, in the background or before their owner, or orphans them.
+//! The garbage collector: deletes objects whose owners are gone, in the background or before their owner, or orphans them.
 //!
-//! All resources that can be deleted are watched (`monitor`), and `graph` remembers who owns whom. The graph is enough to keep
-//! an object. To delete one it must be proven that each owner is gone (`objects`), and the deletion holds only for the
-//! uid and the owners that it was decided on.
+//! All deletable resources are watched (`monitor`), and `graph` records the ownership. The graph is enough to decide to keep an object.
+//! Deleting one requires proof that each owner is gone (`objects`), and the deletion is conditional on the UID and the owners on which it
+//! was decided.
 //!
 //! Upstream: `pkg/controller/garbagecollector`.
 
@@ -31,13 +31,13 @@ use objects::{Objects, Owner};
 
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
-/// Every resource is watched by a stream of its own: an owner's deletion may be seen before dependents that are older.
-/// For so long its dependents are waited for before it is decided that these are all.
+/// How long to wait for further dependents of a deleted owner to appear. Every resource has its own watch, so an owner's deletion may be
+/// seen before dependents that were created earlier.
 const DEPENDENTS_DELAY: Duration = Duration::from_millis(200);
-/// Owners remembered while they settle; beyond it those that are done are dropped.
+/// The number of tracked settling owners above which those whose delay has passed are dropped.
 const SETTLING_LIMIT: usize = 1000;
 
-/// Keys are uids.
+/// Starts the garbage collector. Its queue holds UIDs.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let observed = Arc::new(Observed::default());
     let (client, shown, keys) = (context.client.clone(), observed.clone(), queue.clone());
@@ -61,21 +61,21 @@ struct GarbageCollector {
     observed: Arc<Observed>,
     recorder: EventRecorder,
     queue: Queue,
-    /// Since when owners that wait for their dependents (or orphan them) have been known to.
+    /// The time at which each owner was first seen waiting for its dependents or orphaning them, by UID.
     settling: Mutex<HashMap<String, Instant>>,
 }
 
-/// What an owner reference means for its dependent.
+/// The effect of an owner reference on its dependent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Hold {
-    /// The owner exists and keeps it.
+    /// The owner exists, so the dependent is kept.
     Solid,
-    /// The same, but no watch would tell of the owner's deletion.
+    /// The owner exists, but no watch would report its deletion.
     Unwatched,
-    /// The owner waits for it to be deleted first.
+    /// The owner is waiting for the dependent to be deleted first.
     Waiting,
     Dangling,
-    /// It can never be resolved: the dependent stays as it is.
+    /// The reference can never be resolved, so the dependent is left unchanged.
     Invalid,
 }
 
@@ -216,7 +216,7 @@ impl GarbageCollector {
             .record_about(regarding, EventType::Warning, reason, message);
     }
 
-    /// Whether dependents of the owner may still be on their way here; if so, it is looked at again.
+    /// Returns whether dependents of the owner may still arrive from their watches. If so, the owner is requeued.
     fn settles(&self, node: &Node) -> bool {
         let uid = &node.identity.uid;
         let mut settling = self.settling.lock();
@@ -256,7 +256,7 @@ impl GarbageCollector {
         self.keep_references(dependent, &latest, kept).await
     }
 
-    /// Takes all other owner references off the object.
+    /// Removes all owner references except `kept` from the object.
     async fn keep_references(
         &self,
         object: &Identity,

@@ -1,8 +1,8 @@
-//! Job: pods that run to completion, counted exactly once.
+//! The Job controller: runs pods to completion and counts each exactly once.
 //!
-//! Each pod carries a finalizer until it is accounted for: first the job's status names the finished pod as uncounted, then
-//! the finalizer goes, then the number rises. A crash between any two of these steps counts no pod twice and loses none.
-//! The decisions are in `decision`, `indexes`, `policy` and `pods`; the accounting is in `accounting`.
+//! Each pod carries a finalizer until it is accounted for. First the job's status lists the finished pod as uncounted, then the finalizer
+//! is removed, then the counter is incremented. A crash between any two of these steps counts no pod twice and loses none. The decisions
+//! are in `decision`, `indexes`, `policy` and `pods`, and the accounting is in `accounting`.
 //!
 //! Upstream: `pkg/controller/job`.
 
@@ -34,13 +34,13 @@ use crate::support::{
 use decision::{Verdict, is_finished, is_suspended};
 use pods::FailureRecord;
 
-/// Keeps a pod until the job's status accounts for it.
+/// The finalizer that keeps a pod until the job's status accounts for it.
 pub(crate) const TRACKING: &str = "batch.kubernetes.io/job-tracking";
 /// The only value of managedBy that means this controller.
 const OWN_NAME: &str = "kubernetes.io/job-controller";
 /// Index: namespace and job name of every pod that carries the finalizer.
 const TRACKED: &str = "tracked by job";
-/// After a failure, for example under a quota, a job is looked at again within this time. Upstream: `MaxJobApiBackOff`.
+/// The maximum backoff of a job after a failure, for example under a quota. Upstream: `MaxJobApiBackOff`.
 const LONGEST_RETRY: Duration = Duration::from_secs(60);
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -84,7 +84,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     })
 }
 
-/// The job that controls the pod, or nothing.
+/// Returns the name of the job that controls the pod, or an empty string.
 fn job_name(pod: &Pod) -> &str {
     controller_of(pod)
         .filter(|owner| owner.kind == "Job")
@@ -96,7 +96,8 @@ fn is_managed_here(job: &Job) -> bool {
     managed_by.is_none_or(|name| name == OWN_NAME)
 }
 
-/// Whether the pod's finalizer is this controller's, and nobody will account for the pod. `job` has the name of its owner.
+/// Returns whether the pod has this controller's finalizer although no job will account for it. `job` is the Job that has the name of the
+/// pod's owner, if any.
 fn is_abandoned(pod: &Pod, job: Option<&Job>) -> bool {
     let Some(owner) = controller_of(pod) else {
         return true;
@@ -119,13 +120,13 @@ fn selector(job: &Job) -> Outcome<Selector> {
     }
 }
 
-/// What is remembered of a job between reconciliations.
+/// The state that the controller keeps for a job between reconciliations.
 #[derive(Default)]
 struct JobState {
     failures: FailureRecord,
     /// Pods whose finalizer was removed but which the informer still shows with it.
     released: BTreeSet<String>,
-    /// The resourceVersion of the last own write.
+    /// The resourceVersion of the controller's last write of the job.
     written: u64,
 }
 
@@ -209,7 +210,7 @@ impl JobController {
     }
 }
 
-/// Whether conditions or times changed, and what went wrong with pods.
+/// The result of acting on a job: whether its conditions or times changed, and any failure to create or delete pods.
 struct ConditionsAndFailure {
     changed: bool,
     failure: Option<crate::error::Error>,
@@ -227,7 +228,7 @@ impl JobController {
         read(memory)
     }
 
-    /// Lets go of pods that no unfinished job will ever account for.
+    /// Removes the finalizer from pods that no unfinished job will ever account for.
     async fn release_orphans(&self, key: &ObjectKey, job: Option<&Job>) -> Outcome {
         let index = format!("{}/{}", key.namespace, key.name);
         let mut outcome = Ok(());
@@ -239,7 +240,7 @@ impl JobController {
         outcome
     }
 
-    /// Takes the finalizer off; a pod that is gone needs nothing.
+    /// Removes the tracking finalizer from a pod. A pod that is already deleted is not an error.
     async fn remove_finalizer(&self, pod: &Pod) -> Outcome {
         let finalizers =
             json!({"$deleteFromPrimitiveList/finalizers": [TRACKING], "uid": pod.uid()});

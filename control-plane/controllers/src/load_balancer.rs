@@ -1,7 +1,7 @@
-//! Gives Services of type LoadBalancer their addresses: the nodes' own, or one of a pool, which a node then announces.
+//! Assigns addresses to Services of type LoadBalancer: the nodes' own addresses, or one from a pool, which a node then announces.
 //!
-//! Services compete for ports and addresses, so all are decided together, under one key. A Service that another controller serves is
-//! left to it, and so are all others without a class: two default controllers would overwrite each other.
+//! Services compete for ports and addresses, so all are reconciled together, under one key. A Service that another controller serves is
+//! left to that controller, and so are all other Services without a class, because two default controllers would overwrite each other.
 //!
 //! Upstream: `staging/src/k8s.io/cloud-provider/controllers/service`.
 
@@ -30,7 +30,7 @@ use node_ports::NodePorts;
 use status::{Desired, Owner};
 
 const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
-/// How often a Service gets addresses again that somebody has removed.
+/// The maximum number of times that a Service's addresses are written again after another party has removed them.
 const MAX_REWRITES: u32 = 2;
 /// Index: the Services that are, or were, of type LoadBalancer.
 const CONCERNED: &str = "load balancers";
@@ -104,14 +104,14 @@ struct LoadBalancers {
     nodes: Informer<Node>,
     slices: Informer<EndpointSlice>,
     pods: Informer<Pod>,
-    /// The uids of the Services whose Event has said that MetalLB is gone.
+    /// The UIDs of the Services that already got the Event saying that MetalLB is gone.
     abandoned: Mutex<HashSet<String>>,
     node_ports: NodePorts,
-    /// The warnings that held at the last decision and have their Event: the object's uid, and the message.
+    /// The warnings that applied at the last reconciliation and already have their Event, as the object's UID and the message.
     warned: Mutex<HashSet<(String, String)>>,
-    /// Own writes that the informer may not have yet, by uid: without them an address would seem free.
+    /// The controller's own writes that the informer may not show yet, by UID. Without them an assigned address would seem free.
     written: Mutex<HashMap<String, Arc<Service>>>,
-    /// By uid.
+    /// How many times each Service's removed addresses were written again, by UID.
     rewrites: Mutex<HashMap<String, u32>>,
 }
 
@@ -136,7 +136,7 @@ impl Controller for LoadBalancers {
 }
 
 impl LoadBalancers {
-    /// Oldest first.
+    /// Returns the current Services to reconcile, oldest first.
     fn current(&self) -> Vec<Arc<Service>> {
         let mut all = self.services.by_index(CONCERNED, "");
         let mut written = self.written.lock();
@@ -161,7 +161,7 @@ impl LoadBalancers {
         all
     }
 
-    /// The status of each Service; none for those that are not ours.
+    /// Returns the desired status of each Service, or `None` for Services that this controller does not serve.
     fn decide<'a>(&self, services: &'a [Arc<Service>]) -> Vec<(&'a Arc<Service>, Option<Desired>)> {
         let mut supply = self.supply();
         let other_default = self.served_by_another_default(services);
@@ -198,8 +198,8 @@ impl LoadBalancers {
         decided
     }
 
-    /// A Service without a class that another controller serves. Those that a removed MetalLB has left do not count. They get an Event
-    /// and keep their addresses, since MetalLB may be installed again.
+    /// Returns a Service without a class that another controller serves. Services left behind by a removed MetalLB do not count. They get
+    /// an Event and keep their addresses, because MetalLB may be installed again.
     fn served_by_another_default<'a>(
         &self,
         services: &'a [Arc<Service>],
@@ -261,7 +261,7 @@ impl LoadBalancers {
         holders
     }
 
-    /// Records one Event for each thing that was accepted and has no effect.
+    /// Records one warning Event for each setting that was accepted but has no effect.
     fn warn(
         &self,
         services: &[&Arc<Service>],
@@ -349,7 +349,8 @@ impl LoadBalancers {
             })
     }
 
-    /// The finalizer comes after the condition and goes before it: the condition says that it is ours, and not a cloud's.
+    /// Writes a Service's desired status and its finalizer. The finalizer is added after the condition and removed before it, because the
+    /// condition shows that the finalizer belongs to this controller and not to a cloud provider.
     async fn serve(&self, service: &Arc<Service>, desired: &Desired) -> Outcome {
         let mut service = service.clone();
         if let Some(status) = desired.patch(&service, self.context.now()) {
@@ -411,7 +412,7 @@ impl LoadBalancers {
             .await
     }
 
-    /// Fails if the Service has changed since it was read.
+    /// Patches a Service's status. Fails if the Service has changed since it was read.
     async fn patch_status(
         &self,
         service: &Arc<Service>,

@@ -1,4 +1,4 @@
-//! The metrics of controllers that have only one. The others keep theirs beside their code.
+//! The metrics of controllers that have only one metric. Other controllers define theirs beside their code.
 
 use component_metrics::Component::ControllerManager;
 use component_metrics::{CounterVec, HistogramVec, exponential_buckets};
@@ -22,7 +22,7 @@ pub(crate) fn cron_job_started(due: Timestamp, now: Timestamp) {
         .observe(now.duration_since(due).as_secs_f64());
 }
 
-/// Shows at zero those that have no labels.
+/// Registers the metrics that have no labels, so that they are exported as zero from the start.
 pub(crate) fn register() {
     CREATION_SKEW.with([]);
 }

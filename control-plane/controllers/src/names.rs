@@ -119,7 +119,7 @@ enum Choice {
     Without(&'static str),
 }
 
-/// A name that is not valid here.
+/// The error for an invalid name in the list of controllers.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum InvalidControllerList {
     #[error("{name:?} is not in the list of known controllers: {}", present().join(", "))]
@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_is_read_as_upstream_reads_it() {
+    fn the_controllers_flag_is_parsed_as_upstream_parses_it() {
         let check = |text: &str, expect: [bool; 3]| {
             let list: ControllerList = text.parse().expect(text);
             let names = [
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_cannot_be_followed_are_refused_with_those_that_can() {
+    fn unknown_controller_names_are_rejected_with_the_list_of_valid_ones() {
         let error = |text: &str| text.parse::<ControllerList>().expect_err(text).to_string();
         let unknown = error("*,-nodeimap");
         assert!(unknown.starts_with(
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn every_controller_has_a_name_of_upstreams() {
+    fn every_controller_has_an_upstream_name() {
         for name in ROWS.iter().map(|row| row.name).chain(OUTSIDE_TABLE) {
             assert!(NAMES.iter().any(|(known, _)| *known == name), "{name}");
         }

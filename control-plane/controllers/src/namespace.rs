@@ -1,7 +1,7 @@
-//! Namespace deletion: empties a namespace that is being deleted, then lets it go.
+//! The namespace controller: deletes the content of a terminating namespace, and then lets the namespace be removed.
 //!
-//! Pods go first, so that nothing they may still need is taken from under them; everything else follows when they are
-//! gone. What is in a namespace is learned from discovery, so kinds that came at run time are deleted too.
+//! Pods are deleted first, so that nothing that they may still need disappears under them. Everything else follows once they are gone. A
+//! namespace's resources are read from discovery, so kinds that were added at run time are deleted too.
 //!
 //! Upstream: `pkg/controller/namespace`.
 
@@ -28,15 +28,15 @@ use crate::support::Meta;
 use conditions::updated_conditions;
 
 const FINALIZER: &str = "kubernetes";
-/// Until all masters know of the deletion, and writes that they had admitted are stored, objects can still appear. So the
-/// last pass over a namespace begins no sooner than this.
+/// The minimum delay before the last pass over a deleted namespace. Objects can still appear until all masters know of the deletion and the
+/// writes that they had admitted are stored.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
-/// Between two looks at content that is not gone yet.
+/// The minimum delay between two checks of content that is not deleted yet.
 const SHORTEST_WAIT: Duration = Duration::from_secs(1);
 const LONGEST_WAIT: Duration = Duration::from_secs(15);
-/// Objects of one resource that are listed at once.
+/// The page size for listing the objects of one resource.
 const PAGE: usize = 500;
-/// Deletions of single objects that are under way at once.
+/// The maximum number of concurrent deletions of single objects.
 const DELETIONS_LIMIT: usize = 50;
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -73,7 +73,7 @@ struct NamespaceController {
     noticed: Mutex<HashMap<ObjectKey, (Option<Time>, Instant)>>,
 }
 
-/// What was found and could not be done in one pass over a namespace.
+/// The content that remained, and the failures that occurred, in one pass over a namespace.
 #[derive(Debug, Default)]
 struct RemainingContent {
     /// Objects left, by resource.
@@ -266,7 +266,7 @@ impl NamespaceController {
 struct Pages<'a> {
     client: &'a Client,
     collection: String,
-    /// None after the last page.
+    /// The continue token of the next page, or `None` after the last page.
     token: Option<String>,
 }
 
@@ -304,7 +304,8 @@ impl<'a> Pages<'a> {
     }
 }
 
-/// Returns whether there was anything. A large collection goes object by object: the response to its deletion would hold it all.
+/// Deletes all objects of a resource in a namespace, and returns whether there were any. A large collection is deleted object by object,
+/// because the response to a collection delete would contain all of it.
 async fn delete_all(
     client: &Client,
     namespace: &str,
@@ -337,7 +338,7 @@ async fn delete_all(
     Ok(found)
 }
 
-/// In the background: the dependents are in the namespace too and go on their own.
+/// Deletes with background propagation. The dependents are in the same namespace and are deleted anyway.
 async fn delete(client: &Client, path: String) -> Result<(), Status> {
     let body = br#"{"kind":"DeleteOptions","apiVersion":"v1","propagationPolicy":"Background"}"#;
     let body = Bytes::from_static(body);
@@ -345,7 +346,7 @@ async fn delete(client: &Client, path: String) -> Result<(), Status> {
     deleted.await.map(drop)
 }
 
-/// Whether there is nothing at the path, or nothing that takes this verb.
+/// Returns whether the error means that the path does not exist or does not support the verb.
 fn is_unsupported(status: &Status) -> bool {
     is_not_found(status) || status.code == 405
 }

@@ -1,7 +1,7 @@
-//! Node IPAM: cuts a block of pod addresses out of the cluster's for every node, one of each family.
+//! Node IPAM: allocates each node one block of pod addresses per address family from the cluster's ranges.
 //!
-//! A block is taken while it overlaps one that a node names. Blocks given out but not yet seen on their node are remembered, so that a
-//! lagging informer never leads to the same block twice.
+//! A block is in use while it overlaps one that a node names. Blocks that were allocated but are not yet visible on their node are
+//! remembered, so that a lagging informer never causes a block to be allocated twice.
 //!
 //! Upstream: `pkg/controller/nodeipam`.
 
@@ -47,14 +47,14 @@ struct NodeIpam {
 #[derive(Default)]
 struct Blocks {
     of_node: HashMap<String, Vec<String>>,
-    /// The span of each of those blocks, with its node.
+    /// The first and last address of each allocated block, with its node.
     taken: BTreeSet<((u128, u128), String)>,
     /// For each of the cluster's ranges, by its number: where the next search begins.
     next: HashMap<usize, u128>,
 }
 
 impl Blocks {
-    /// An older form of a node, with fewer blocks, takes nothing back that it was given since.
+    /// Records a node's blocks. A stale version of the node with fewer blocks does not release those that it was given since.
     fn see(&mut self, node: &Node) {
         let blocks = blocks_of(node);
         let known = self.of_node.get(node.name());
@@ -78,8 +78,8 @@ impl Blocks {
         }
     }
 
-    /// The next free block of the range with this number. One that was freed comes last: the pods of a deleted Node may still
-    /// run, and other nodes may still have its routes.
+    /// Returns the next free block in the cluster range with this number. A freed block is reused last, because the pods of a deleted Node
+    /// may still run, and other nodes may still have its routes.
     fn find(&mut self, range: usize, cluster: AddressBlock, prefix: u8) -> Option<String> {
         let start = cluster.span().0;
         let next = self.next.get(&range).copied().unwrap_or(start);
@@ -89,7 +89,7 @@ impl Blocks {
         Some(format!("{}/{prefix}", block.address))
     }
 
-    /// The first block of `prefix` bits in the cluster's that overlaps no other, from the address `from` on.
+    /// Returns the first block of `prefix` bits within `cluster`, starting at the address `from`, that overlaps no allocated block.
     fn first_free(&self, cluster: AddressBlock, prefix: u8, from: u128) -> Option<AddressBlock> {
         let (start, end) = cluster.span();
         let block_at = |number: u128| {
@@ -169,8 +169,8 @@ impl NodeIpam {
         recorder.record_for(node, EventType::Normal, reason, message);
     }
 
-    /// The cluster's ranges, with their numbers, of whose families none of these blocks is. A node with blocks of a foreign
-    /// family lacks nothing: others manage it.
+    /// Returns the cluster ranges, with their numbers, for whose address family `blocks` has no block. A node with blocks of a foreign
+    /// family lacks nothing, because something else manages it.
     fn lacking(&self, blocks: &[impl AsRef<str>]) -> Vec<(usize, AddressBlock)> {
         let all = &self.context.options.cluster_cidrs;
         let has = |range: &AddressBlock| {
@@ -184,7 +184,8 @@ impl NodeIpam {
         all.filter(|(_, range)| !has(range)).collect()
     }
 
-    /// The node's blocks and a free one of each family that it lacks, remembered under its name; none if a family has run out.
+    /// Reserves a free block for each address family that the node lacks, and returns all its blocks. Returns `None` if a family is
+    /// exhausted.
     fn reserve(&self, node: &str) -> Option<Vec<String>> {
         let mut blocks = self.blocks.lock();
         let given = blocks.of_node.get(node).cloned().unwrap_or_default();
@@ -236,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_free_block_is_given() {
+    fn the_first_free_block_is_allocated() {
         check("10.42.0.0/16", 24, &[], Some("10.42.0.0/24"));
         check(
             "10.42.0.0/16",
@@ -251,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_overlaps_none_of_another_size_or_spelling() {
+    fn a_new_block_overlaps_no_existing_block_of_any_size_or_spelling() {
         let range = "10.42.0.0/16";
         check(range, 24, &["10.42.0.0/23"], Some("10.42.2.0/24"));
         check(range, 24, &["10.42.0.64/26"], Some("10.42.1.0/24"));
@@ -273,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_freed_block_is_given_last() {
+    fn a_freed_block_is_reused_last() {
         let (mut blocks, range) = (Blocks::default(), "10.0.0.0/22".parse().expect("a block"));
         let mut given = Vec::new();
         for node in ["a", "b", "c", "d", "e", "f"] {

@@ -1,8 +1,8 @@
-//! Node lifecycle: notices nodes that fell silent, and marks what is wrong with a node in conditions and taints.
+//! The node lifecycle controller: detects nodes that stopped sending heartbeats, and reflects a node's problems in conditions and taints.
 //!
-//! A node lives while its status or its Lease in `kube-node-lease` is renewed; `health` records every renewal as it comes,
-//! so that silence is noticed when its time is over and not one look later. Taints are decided in `taints`; pods are evicted by
-//! the taint eviction controller.
+//! A node is alive while its status or its Lease in `kube-node-lease` is renewed. `health` records every renewal as it arrives, so that a
+//! missed heartbeat is detected at its deadline rather than one check later. Taints are decided in `taints`, and pods are evicted by the
+//! taint eviction controller.
 //!
 //! Upstream: `pkg/controller/nodelifecycle`.
 
@@ -33,7 +33,7 @@ use zone_states::ZoneStates;
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// Index: the node of every pod that has one.
 pub(crate) const BY_NODE: &str = "by node";
-/// Between two looks at a node that is down: whether its pods may be driven off depends on its neighbours.
+/// The interval between checks of a node that is down, because whether its pods may be evicted depends on the other nodes.
 const MONITOR_PERIOD: SignedDuration = SignedDuration::from_secs(5);
 /// Labels of a Node, and the deprecated ones that are kept equal to them.
 const BETA_LABELS: [(&str, &str); 2] = [
@@ -92,7 +92,8 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     })
 }
 
-/// Heartbeats alone do not matter at once: the timer of the node looks at them.
+/// Returns whether two versions of a Node differ in nothing that needs an immediate reconciliation. Heartbeats alone do not, because the
+/// node's timer checks them.
 fn is_alike(old: &Node, new: &Node) -> bool {
     let conditions = |node: &Node| -> Vec<(String, String)> {
         let all = node
@@ -183,14 +184,14 @@ fn missing_labels(node: &Node) -> BTreeMap<&'static str, &String> {
         .collect()
 }
 
-/// The counter of the node's zone, which is shown from now on.
+/// Returns the eviction counter of the node's zone, which is exported from this call on.
 fn evictions(node: &Node) -> &'static component_metrics::Counter {
     crate::metrics::NODE_EVICTIONS.with([taints::zone(node).trim_matches(':')])
 }
 
 impl NodeLifecycle {
-    /// Asks the API for a renewal that a lagging informer has not shown yet. A newer status needs no such question: the write of
-    /// `Unknown` conflicts with it.
+    /// Asks the API for a Lease renewal that a lagging informer has not shown yet. A newer status needs no such check, because the write of
+    /// `Unknown` would conflict with it.
     async fn has_renewed(&self, node: &str) -> Outcome<bool> {
         // Upstream's role for this controller has no Leases: its informers list them as this user.
         let client = self
@@ -203,7 +204,7 @@ impl NodeLifecycle {
         Ok(lease.is_some_and(|lease| self.heartbeats.confirm(&lease, self.context.now())))
     }
 
-    /// Until when the node may be silent, and what is remembered of it.
+    /// Returns the deadline for the node's next heartbeat, and its recorded health.
     fn observe(&self, node: &Arc<Node>) -> (Timestamp, NodeHealth) {
         let mut known = self.known.lock();
         let health = known.get(node.name()).filter(|h| h.uid == node.uid());
@@ -256,7 +257,7 @@ impl NodeLifecycle {
         results.await.into_iter().collect()
     }
 
-    /// A pod on a node that cannot be asked must not be sent traffic.
+    /// Marks a pod as not ready, because a pod on an unreachable node must not receive traffic.
     async fn mark_not_ready(&self, pod: &Arc<Pod>) -> Outcome {
         let mut changed = (**pod).clone();
         let now = self.context.now();
@@ -310,7 +311,7 @@ impl NodeLifecycle {
         }
     }
 
-    /// Whether pods may be driven off the node, given how its neighbours are.
+    /// Returns whether pods may be evicted from the node, given the health of the other nodes.
     fn eviction(&self, node: &Node, now: Timestamp) -> Eviction {
         let zone_states = self.zone_states.lock();
         if zone_states.all_are_down() {

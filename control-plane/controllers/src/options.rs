@@ -1,6 +1,6 @@
-//! What the controllers are told from outside: the cluster's addresses, its certificates and the times they wait.
+//! The settings of the controllers: the cluster's address ranges, its certificates, and timeouts.
 //!
-//! Only the composition of the process fills this in; no controller reads flags, files or the environment.
+//! Only the process's startup code fills these in. No controller reads flags, files or the environment.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub struct AddressBlock {
 }
 
 impl AddressBlock {
-    /// An address as a number. Those of IPv4 count in their IPv6 form, so that blocks of both families can be compared.
+    /// Converts an address to a number. IPv4 addresses use their IPv6-mapped form, so that blocks of both families can be compared.
     pub(crate) fn number(address: IpAddr) -> u128 {
         match address {
             IpAddr::V4(address) => address.to_ipv6_mapped().into(),
@@ -52,7 +52,7 @@ impl AddressBlock {
     }
 }
 
-/// A text that is no address block.
+/// The error for a string that is not a valid address block.
 #[derive(Debug, thiserror::Error)]
 #[error("invalid CIDR address: {0}")]
 pub struct InvalidAddressBlock(String);
@@ -79,29 +79,29 @@ impl std::str::FromStr for AddressBlock {
 pub struct SigningAuthority {
     pub certificate_pem: String,
     pub key_pem: String,
-    /// Goes out behind each certificate, for those who trust only the CA of before; empty mostly.
+    /// The chain that is appended to each certificate, for clients that trust only the previous CA. Usually empty.
     pub chain_pem: String,
 }
 
-/// Makes the lasting token of an account for the Secret that will hold it, or says why it cannot.
+/// A function that signs a service account's legacy token for the Secret that will hold it.
 pub type SignAccountToken =
     Arc<dyn Fn(&ServiceAccount, &Secret) -> Result<String, SigningError> + Send + Sync>;
 
-/// The error of whoever holds the keys.
+/// The error type of the component that holds the signing keys.
 pub type SigningError = Box<dyn std::error::Error + Send + Sync>;
 
 /// How HorizontalPodAutoscalers are reconciled.
 #[derive(Clone, Debug)]
 pub struct AutoscalingOptions {
-    /// How often each is looked at.
+    /// The interval at which each autoscaler is reconciled.
     pub sync_period: Duration,
-    /// Replicas do not go below what was recommended within this time.
+    /// The scale-down stabilization window: replicas do not go below any recommendation made within this time.
     pub downscale_stabilization: Duration,
-    /// Share by which a metric may be off its target before anything is done.
+    /// The fraction by which a metric may deviate from its target before the autoscaler acts.
     pub tolerance: f64,
-    /// How long after a pod's start its processor use may be that of the start.
+    /// The period after a pod's start during which its CPU usage may reflect only its startup.
     pub cpu_initialization_period: Duration,
-    /// How long after a pod's start it counts as never ready when it is not.
+    /// The period after a pod's start within which an unready pod counts as never having been ready.
     pub initial_readiness_delay: Duration,
 }
 
@@ -124,13 +124,13 @@ pub struct NodeLifecycleOptions {
     pub monitor_grace_period: Duration,
     /// How long a new node may take until its first heartbeat.
     pub startup_grace_period: Duration,
-    /// Nodes per second and zone whose pods are evicted.
+    /// The number of nodes per second and zone whose pods are evicted.
     pub eviction_rate: f64,
-    /// The same in a large zone that is partly down.
+    /// The eviction rate, in nodes per second, in a large zone that is partly down.
     pub secondary_eviction_rate: f64,
     /// The share of a zone's nodes that must be down, and at least three, for the zone to count as partly down.
     pub unhealthy_zone_threshold: f64,
-    /// A zone with more nodes is large. A smaller one evicts nothing while it is partly down.
+    /// The number of nodes above which a zone is large. A smaller zone evicts nothing while it is partly down.
     pub large_cluster_size_threshold: usize,
 }
 
@@ -150,38 +150,38 @@ impl Default for NodeLifecycleOptions {
 /// Settings of all controllers. The defaults are those of kube-controller-manager 1.36.
 #[derive(Clone)]
 pub struct Options {
-    /// Which of them run.
+    /// The controllers that are enabled.
     pub controllers: ControllerList,
-    /// The node of a test cluster has its master's address, and gets a serving certificate for it.
+    /// Whether this is a test cluster, whose node has its master's address and gets a serving certificate for it.
     pub is_test_cluster: bool,
     /// The DNS domain of Services.
     pub cluster_domain: String,
     /// The IANA name of the time zone of CronJobs that name none.
     pub cron_time_zone: String,
-    /// Pod addresses are cut out of these, one block per node and address family.
+    /// The ranges from which pod addresses are allocated, one block per node and address family.
     pub cluster_cidrs: Vec<AddressBlock>,
-    /// Size of a node's block in bits, for IPv4 and IPv6.
+    /// The prefix length of a node's IPv4 block. The next field is that for IPv6.
     pub node_cidr_mask_ipv4: u8,
     pub node_cidr_mask_ipv6: u8,
     /// Whether Services of type LoadBalancer get addresses. If not, those that have got some lose them.
     pub service_lb: bool,
-    /// Their addresses. Empty: those of the nodes.
+    /// The address pool for LoadBalancer Services. If it is empty, they get the nodes' addresses.
     pub load_balancer_pool: Vec<std::ops::RangeInclusive<IpAddr>>,
     /// The ports on which nodes and masters must stay reachable, by protocol. No Service gets them at the nodes' addresses.
     pub reserved_ports: Vec<(&'static str, u16)>,
     /// The CA that pods use to verify the API server, published as `kube-root-ca.crt`.
     pub root_ca_pem: String,
-    /// None: certificate requests are approved but not signed.
+    /// The CA that signs certificate requests. With `None`, requests are approved but not signed.
     pub signing_authority: Option<SigningAuthority>,
-    /// None: Secrets of type `kubernetes.io/service-account-token` stay empty.
+    /// The signer of legacy tokens. With `None`, Secrets of type `kubernetes.io/service-account-token` stay empty.
     pub sign_account_token: Option<SignAccountToken>,
     /// Longest validity of a signed certificate.
     pub signing_duration: Duration,
     pub node_lifecycle: NodeLifecycleOptions,
-    /// Finished pods that are kept before the oldest are removed.
+    /// The number of finished pods that are kept before the oldest are deleted.
     pub terminated_pod_gc_threshold: usize,
     pub autoscaling: AutoscalingOptions,
-    /// Gets the check `controllers`, which fails while one of them is down.
+    /// The health registry that receives the check `controllers`, which fails while a controller is down.
     pub health: Health,
 }
 
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn address_blocks_are_checked() {
+    fn invalid_address_blocks_are_rejected() {
         for (text, valid) in [
             ("10.42.0.0/16", true),
             ("fd00::/48", true),

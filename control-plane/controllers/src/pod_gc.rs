@@ -1,7 +1,7 @@
-//! Pod garbage collector: removes pods that nobody else will ever remove.
+//! The pod garbage collector: deletes pods that nothing else will ever delete.
 //!
-//! Those on nodes that no longer exist, those deleted before they were placed, those stuck on nodes that were declared out
-//! of service or that have ended their pods by themselves, and the oldest finished ones when there are too many.
+//! These are pods on nodes that no longer exist, pods that were deleted before they were scheduled, pods stuck on nodes that were declared
+//! out of service or that have fenced themselves, and the oldest finished pods when there are too many.
 //!
 //! Upstream: `pkg/controller/podgc`.
 
@@ -25,17 +25,17 @@ use crate::support::{
 use crate::taint_eviction::disruption_target;
 
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
-/// On nodes whose agents end their pods when they reach no master (`--self-fence`).
+/// The annotation on nodes whose agents terminate their pods when they reach no master (`--self-fence`).
 const SELF_FENCE: &str = "xebec.io/self-fence";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
-/// Such an agent ends no pod sooner than this after its last contact.
+/// The minimum time after its last contact with a master before a self-fencing agent terminates a pod.
 const FENCE_TIMEOUT: SignedDuration = SignedDuration::from_secs(40);
-/// A node may be missing for this long before its pods are: it may be registering again.
+/// How long a node may be missing before its pods are deleted, because it may be registering again.
 const QUARANTINE: SignedDuration = SignedDuration::from_secs(40);
 /// Index: every finished pod.
 const FINISHED: &str = "finished";
 
-/// Since when each node has been missed.
+/// The time since which each node has been missing, by node name.
 type Missing = Arc<Mutex<HashMap<String, Timestamp>>>;
 
 /// The key that stands for all finished pods together.
@@ -98,7 +98,7 @@ fn is_out_of_service(node: &Node) -> bool {
     !is_ready_node(node) && taints(node).iter().any(|taint| taint.key == OUT_OF_SERVICE)
 }
 
-/// Whether the node's agent ends its pods by now.
+/// Returns whether the node is self-fencing and unreachable, so that its agent is terminating its pods.
 fn is_fencing(node: &Node) -> bool {
     let mut annotations = node.metadata.annotations.iter().flatten();
     annotations.any(|(key, value)| key == SELF_FENCE && value == "true") && is_unreachable(node)
@@ -110,8 +110,8 @@ fn is_unreachable(node: &Node) -> bool {
         .any(|taint| taint.key == UNREACHABLE && taint.effect == "NoExecute")
 }
 
-/// When a node that fences itself has surely ended the pod: it began at the latest when the pod had to go, and then takes the
-/// pod's own time to end.
+/// Returns the time by which a self-fencing node has certainly terminated the pod: the latest start of the termination, plus the pod's
+/// grace period.
 fn fenced_at(pod: &Pod, node: &Node) -> Option<Timestamp> {
     let mut all = taints(node).iter().filter(|_| is_fencing(node));
     let unreachable = all.find(|taint| taint.key == UNREACHABLE && taint.effect == "NoExecute")?;
@@ -165,7 +165,7 @@ impl Controller for PodGc {
 }
 
 impl PodGc {
-    /// Removes the pod once its node, which cannot say so, has ended it.
+    /// Deletes the pod once its self-fencing node, which cannot report that, must have terminated it.
     async fn fenced(&self, key: &ObjectKey, pod: &Pod, node: &Node) -> Outcome {
         let now = self.context.now();
         match fenced_at(pod, node) {
@@ -218,7 +218,7 @@ impl PodGc {
         outcome
     }
 
-    /// Deletes the pod at once: nobody is left to shut it down. What was still running counts as failed.
+    /// Force-deletes the pod, because no agent is left to shut it down. A pod that was still running is marked as failed.
     async fn remove(&self, pod: &Pod, disruption: Option<(&str, &str)>) -> Outcome {
         let namespace = Some(pod.namespace());
         if !is_terminal(pod) {
@@ -276,7 +276,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_of_a_node_that_fences_itself_are_gone_in_time() {
+    fn pods_of_a_self_fencing_node_are_deleted_after_toleration_and_grace_period() {
         let check = |fences: &str, seconds: i64, grace: i64, expect: Option<&str>| {
             let node = json!({"metadata": {"annotations": {SELF_FENCE: fences}}, "spec": {"taints": [
                 {"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": "2026-01-01T00:59:00Z"}]}});
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn evicted_and_old_pods_go_first() {
+    fn evicted_and_old_finished_pods_are_deleted_first() {
         let pod = |name: &str, day: i32, reason: &str| {
             let value = json!({"metadata": {"name": name, "creationTimestamp": format!("2026-01-0{day}T00:00:00Z")},
                 "status": {"phase": "Failed", "reason": reason}});

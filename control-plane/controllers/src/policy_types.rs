@@ -1,5 +1,5 @@
-//! ValidatingAdmissionPolicies: holds their expressions against the types of what they are about, and tells in their status what
-//! can never work. It changes nothing about what a policy does.
+//! Type-checks the expressions of ValidatingAdmissionPolicies against the types that they match, and reports in their status what can never
+//! work. It does not change a policy's behavior.
 //!
 //! Upstream: `pkg/controller/validatingadmissionpolicystatus`.
 
@@ -23,10 +23,10 @@ use crate::error::Outcome;
 use crate::resources::kinds;
 use check::{CheckedType, warnings};
 
-/// Types that one policy is checked against; more say little.
+/// The maximum number of types against which one policy is checked. More would add little.
 const TYPES_LIMIT: usize = 10;
 
-/// Group, version, kind.
+/// The group, version and kind of a type.
 type TypeName = (String, String, String);
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -120,7 +120,7 @@ impl PolicyTypes {
     }
 }
 
-/// Groups and versions of a rule, each with the resources that it names there. One with wildcards names none.
+/// Expands a rule into its groups and versions, each with the resources that it names there. Wildcards name nothing.
 fn plain(rule: &NamedRuleWithOperations) -> Vec<(String, String, Vec<String>)> {
     let texts = |texts: &Option<Vec<String>>| {
         let texts = texts.clone().unwrap_or_default();
@@ -145,14 +145,14 @@ fn named(kind: &ParamKind) -> TypeName {
     (group.to_owned(), version.to_owned(), kind)
 }
 
-/// What the API says of its types, read once for each version of a group.
+/// The API's OpenAPI documents, fetched once for each group version.
 struct Documents<'c> {
     client: &'c Client,
     known: HashMap<String, Value>,
 }
 
 impl Documents<'_> {
-    /// None for types that are not served.
+    /// Returns the schema of a type, or `None` if the type is not served.
     async fn schema(&mut self, name: &TypeName) -> Result<Option<structural::Schema>, Status> {
         let (group, version, _) = name;
         let path = match group.as_str() {

@@ -1,7 +1,7 @@
-//! ReplicaSet and ReplicationController: keep so many pods of one template running.
+//! The ReplicaSet and ReplicationController controllers: keep the desired number of pods of one template running.
 //!
-//! Both kinds are one algorithm over [`Replicated`]. A key is left alone while pods that were created or deleted for it
-//! have not been seen yet, so a lagging informer never leads to too many pods.
+//! Both kinds share one algorithm over [`Replicated`]. A key is not reconciled while pods that were created or deleted for it have not been
+//! observed yet, so a lagging informer never leads to too many pods.
 //!
 //! Upstream: `pkg/controller/replicaset`.
 

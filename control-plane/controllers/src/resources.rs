@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
-/// What decides about the deletion of an object of any kind.
+/// The metadata that determines the deletion of an object of any kind.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Metadata {
@@ -22,7 +22,7 @@ pub(crate) struct Metadata {
 }
 
 impl Metadata {
-    /// The rest of the object is not parsed.
+    /// Parses an object's metadata, without parsing the rest of the object.
     pub(crate) fn of(object: &[u8]) -> Result<Self, Status> {
         let without = scan::take_managed_fields(object);
         let object = without.as_ref().map_or(object, |(_, rest)| rest);
@@ -41,7 +41,7 @@ pub(crate) async fn list(client: &Client, path: String) -> Result<Vec<Metadata>,
     Ok(page(client, path).await?.0)
 }
 
-/// The same, and the token of the next page, which is empty after the last.
+/// Returns the metadata of the objects on one page of a list, and the continue token, which is empty after the last page.
 pub(crate) async fn page(client: &Client, path: String) -> Result<(Vec<Metadata>, String), Status> {
     let body = client
         .raw(Verb::Get, path.clone(), "application/json", Bytes::new())
@@ -64,7 +64,7 @@ pub(crate) struct ApiResource {
 }
 
 impl ApiResource {
-    /// `v1` or `GROUP/VERSION`.
+    /// Returns the resource's API version: `v1` or `GROUP/VERSION`.
     pub(crate) fn api_version(&self) -> String {
         if self.group.is_empty() {
             self.version.clone()
@@ -73,7 +73,7 @@ impl ApiResource {
         }
     }
 
-    /// `PLURAL` or `PLURAL.GROUP`.
+    /// Returns the resource's qualified name: `PLURAL` or `PLURAL.GROUP`.
     pub(crate) fn name(&self) -> String {
         if self.group.is_empty() {
             self.plural.clone()
@@ -108,7 +108,7 @@ impl ApiResource {
     }
 }
 
-/// What discovery answered. Groups that could not be asked (an aggregated API that is down) are named.
+/// The result of discovery, including the groups whose discovery failed (an aggregated API that is down).
 #[derive(Debug, Default)]
 pub(crate) struct Discovered {
     pub(crate) resources: Vec<ApiResource>,
@@ -116,7 +116,7 @@ pub(crate) struct Discovered {
 }
 
 impl Discovered {
-    /// Whether a version of the group could not be asked.
+    /// Returns whether the discovery of any version of the group failed.
     pub(crate) fn has_failed(&self, group: &str) -> bool {
         let mut failed = self
             .failed_groups
@@ -187,7 +187,7 @@ pub(crate) async fn discover(client: &Client) -> Result<Discovered, Status> {
     Ok(found)
 }
 
-/// The same of one group alone.
+/// Discovers the resources of one group, each in its preferred version or the first that serves it.
 pub(crate) async fn discover_group(client: &Client, group: &str) -> Result<Discovered, Status> {
     let versions = match group {
         "" => read::<Versions>(client, "/api".into()).await?.versions,
@@ -201,7 +201,7 @@ pub(crate) async fn discover_group(client: &Client, group: &str) -> Result<Disco
     Ok(found)
 }
 
-/// Plural names and kinds of what a version of a group has; nothing where it is not served.
+/// Returns the plural name and kind of each resource in a group version. The result is empty if that version is not served.
 pub(crate) async fn kinds(
     client: &Client,
     group: &str,

@@ -20,7 +20,7 @@ const FILE: &str = "ca.crt";
 const DESCRIPTION_KEY: &str = "kubernetes.io/description";
 const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when using internal endpoints such as the internal service IP or kubernetes.default.svc. No other usage is guaranteed across distributions of Kubernetes clusters.";
 
-/// Keys are those of namespaces.
+/// Starts the root CA publisher. Its queue holds the keys of namespaces.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let namespaces = context.informer::<Namespace>();
     let config_maps = context.informers.named::<ConfigMap>(NAME);
@@ -69,7 +69,7 @@ impl Controller for RootCa {
     }
 }
 
-/// The map as it should be; none if it is so already.
+/// Returns the desired `kube-root-ca.crt` ConfigMap, or `None` if `current` is up to date.
 fn corrected(namespace: &str, current: Option<&ConfigMap>, root_ca: &str) -> Option<ConfigMap> {
     let data = BTreeMap::from([(FILE.to_owned(), root_ca.to_owned())]);
     let mut map = current.cloned().unwrap_or_else(|| ConfigMap {
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tampered_map_is_corrected() {
+    fn a_tampered_root_ca_config_map_is_corrected() {
         let map = corrected("ns", None, "PEM").expect("new");
         assert_eq!(corrected("ns", Some(&map), "PEM"), None);
         assert!(corrected("ns", Some(&map), "OTHER").is_some());

@@ -23,7 +23,7 @@ use crate::table::{ROWS, Row};
 
 const FIX: &str = "it is retried automatically; if this lasts, correct or delete the object that it names, and report the bug with the log";
 
-/// A controller counts as standing still if keys wait and it takes none for this long: twice the timeout of a request.
+/// The time after which a controller counts as stalled if keys are waiting and it takes none. It is twice the timeout of a request.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 const PROBE_PERIOD: Duration = Duration::from_secs(10);
 
@@ -174,7 +174,7 @@ async fn work(
     }
 }
 
-/// Whether it succeeded.
+/// Reconciles one key, catching panics, and returns whether it succeeded.
 async fn reconcile(
     row: &Row,
     controller: &dyn Controller,

@@ -1,6 +1,7 @@
-//! A RuntimeClass for each well-known runtime that a node has, which schedules its pods to such nodes (ADR 0077).
+//! Creates a RuntimeClass for each well-known runtime that a node has, which schedules its pods to such nodes (ADR 0077).
 //!
-//! Classes are only created: one that exists is its owner's. Nodes set their own labels, so they choose among these names only.
+//! Classes are only ever created, and an existing one is never changed. Nodes set their own labels, so they can choose only among these
+//! names.
 
 use std::sync::Arc;
 
@@ -23,7 +24,7 @@ const CLASSES: [(&str, &str, &str); 4] = [
 ];
 const PRESENT: &str = "true";
 
-/// Keys are those of classes.
+/// Starts the RuntimeClass controller. Its queue holds the keys of RuntimeClasses.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let nodes = context.informer::<Node>();
     let classes = context.informer::<RuntimeClass>();

@@ -1,5 +1,5 @@
-//! Service accounts: the `default` one of every namespace, as which pods run that name no other, is made here; `tokens` fills
-//! lasting tokens, `unused_tokens` ends those that nobody asked for.
+//! The service account controllers. This module creates every namespace's `default` account, which pods use if they name no other. `tokens`
+//! fills legacy token Secrets, and `unused_tokens` removes unused auto-generated ones.
 //!
 //! Upstream: `pkg/controller/serviceaccount`.
 
@@ -21,7 +21,7 @@ pub(crate) use tokens::start as start_tokens;
 pub(crate) use unused_tokens::start as start_unused_tokens;
 
 const NAME: &str = "default";
-/// Annotations of a token's Secret: whose token it is.
+/// The annotation on a token Secret with the name of its service account.
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 const TOKEN_TYPE: &str = "kubernetes.io/service-account-token";
@@ -30,7 +30,7 @@ fn is_account_token(secret: &Secret) -> bool {
     secret.type_.as_deref() == Some(TOKEN_TYPE)
 }
 
-/// Keys are those of namespaces.
+/// Starts the controller that creates default service accounts. Its queue holds the keys of namespaces.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let namespaces = context.informer::<Namespace>();
     let accounts = context.informer::<ServiceAccount>();

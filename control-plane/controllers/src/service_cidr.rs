@@ -1,5 +1,5 @@
-//! ServiceCIDRs: says which are ready to give addresses to Services, and keeps a deleted one while addresses are in use that
-//! no other contains.
+//! The ServiceCIDR controller: marks which ServiceCIDRs are ready to allocate addresses, and keeps a deleted one while it contains
+//! addresses in use that no other contains.
 //!
 //! Upstream: `pkg/controller/servicecidrs`.
 
@@ -19,7 +19,7 @@ use crate::options::AddressBlock;
 use crate::support::Meta;
 
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
-/// Time for every API server to hear that no address may be taken from the range any more.
+/// The grace period in which every API server learns that no more addresses may be allocated from a deleted range.
 const DELETION_GRACE: SignedDuration = SignedDuration::from_secs(10);
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -165,7 +165,8 @@ fn blocks(range: &ServiceCIDR) -> impl Iterator<Item = AddressBlock> {
     texts.filter_map(|text| text.parse().ok())
 }
 
-/// A Service cannot have the first address of a block, nor the last one of an IPv4 block.
+/// Returns whether a Service can have this address from the range. That excludes the first address of a block, and the last address of an
+/// IPv4 block.
 fn contains(range: &ServiceCIDR, address: IpAddr) -> bool {
     blocks(range).any(|block| {
         let (span, number) = (block.span(), AddressBlock::number(address));
@@ -197,7 +198,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_range_goes_when_no_address_is_left_alone() {
+    fn a_service_cidr_can_be_deleted_when_other_ranges_cover_its_used_addresses() {
         let range = |name: &str, cidr: &str| -> Arc<ServiceCIDR> {
             let value = json!({"metadata": {"name": name}, "spec": {"cidrs": [cidr]}});
             Arc::new(serde_json::from_value(value).expect("a range"))

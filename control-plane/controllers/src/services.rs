@@ -59,7 +59,7 @@ fn ports(service: &Service) -> &[ServicePort] {
         .unwrap_or_default()
 }
 
-/// Whether the pod can receive traffic at all, be it only until its connections have drained.
+/// Returns whether the pod can receive traffic at all, even if only until its connections have drained.
 fn belongs(pod: &PodSummary, include_terminating: bool) -> bool {
     !pod.is_terminal && !pod.addresses.is_empty() && (include_terminating || !pod.is_deleting)
 }
@@ -85,7 +85,8 @@ fn target_port(pod: &PodSummary, port: &ServicePort) -> Option<i32> {
     (*found.name == **name && *found.protocol == *protocol).then_some(found.number)
 }
 
-/// How many pods a service may have. Each has its own list of the ports while the endpoints are computed.
+/// Returns the maximum number of pods for a Service. It depends on the number of ports, because each pod gets its own list of them while
+/// the endpoints are computed.
 fn pods_limit(service: &Service) -> usize {
     const PORTS_OF_ALL_PODS: usize = 500_000;
     PORTS_OF_ALL_PODS / ports(service).len().max(1)
@@ -105,7 +106,7 @@ fn selected_pods(
     selected
 }
 
-/// Every change of a service, and every change of a pod that matters to one, puts the service into the queue.
+/// Registers the handlers that queue a Service whenever it changes or a pod changes in a way that affects it.
 fn route(context: &Context, queue: &Queue) -> Batcher {
     let services = Selectors::<Service>::new(context, |service| match selector(service) {
         Some(labels) => Ok(Selector::of_labels(labels)),
@@ -140,7 +141,7 @@ fn addresses(pod: &Pod) -> (Option<&String>, Option<&Vec<PodIP>>) {
     status.map_or((None, None), |s| (s.pod_ip.as_ref(), s.pod_ips.as_ref()))
 }
 
-/// Whether two forms of a pod are the same to every service.
+/// Returns whether two versions of a pod are equivalent for every Service.
 fn is_alike(old: &Pod, new: &Pod) -> bool {
     let name = |pod: &Pod| {
         pod.spec

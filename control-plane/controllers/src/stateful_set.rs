@@ -1,7 +1,7 @@
-//! StatefulSet: pods with names, volumes and an order that stay.
+//! The StatefulSet controller: pods with stable names, volumes and order.
 //!
-//! What comes next is decided in `plan`; `identity` says what the pod and the claims of an ordinal look like. Names are
-//! fixed, so the same step taken twice meets its own result: no expectations are needed.
+//! `plan` decides the next steps, and `identity` builds the pod and the claims of an ordinal. Names are fixed, so a repeated step finds its
+//! own result, and no expectations are needed.
 //!
 //! Upstream: `pkg/controller/statefulset`.
 
@@ -35,7 +35,7 @@ use crate::support::{
 use identity::ordinal;
 use plan::{Action, Revisions};
 
-/// How often a set is looked at while a new pod waits for the claim of its predecessor to be deleted.
+/// The retry interval while a new pod waits for the claim of its predecessor to be deleted.
 const STALE_CLAIM_RETRY: Duration = Duration::from_secs(5);
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -214,7 +214,7 @@ impl StatefulSetController {
         }
     }
 
-    /// Records in an event what came of creating, updating or deleting a pod.
+    /// Records an event with the outcome of creating, updating or deleting a pod, and returns that outcome.
     fn recorded(&self, verb: &str, set: &StatefulSet, pod: &Pod, outcome: Outcome) -> Outcome {
         let (event_type, result, end) = match &outcome {
             Ok(()) => (EventType::Normal, "Successful", "successful".to_owned()),

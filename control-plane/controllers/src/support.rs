@@ -40,17 +40,17 @@ pub(crate) use routing::{
 pub(crate) use scaled::scaled_value;
 pub(crate) use turns::join_in_turns;
 
-/// Counts are left out of a status when they are zero, as upstream's encoding does.
+/// Returns `None` for zero, because upstream's encoding omits zero counts from a status.
 pub(crate) fn nonzero(count: i32) -> Option<i32> {
     Some(count).filter(|count| *count != 0)
 }
 
-/// A number of objects as the API counts them.
+/// Converts a number of objects to the API's `i32`.
 pub(crate) fn count(objects: usize) -> i32 {
     i32::try_from(objects).unwrap_or(i32::MAX)
 }
 
-/// The sum of counts that users choose. It stops at the largest count.
+/// Sums user-controlled counts, saturating at the maximum.
 pub(crate) fn total(counts: impl IntoIterator<Item = i32>) -> i32 {
     counts.into_iter().fold(0, i32::saturating_add)
 }

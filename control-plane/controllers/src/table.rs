@@ -6,15 +6,15 @@ use std::sync::Arc;
 
 use crate::context::{Context, Controller, Queue};
 
-/// One controller.
+/// One controller's row in the table of controllers.
 pub(crate) struct Row {
-    /// Kubernetes' name of it, as in `--controllers`. Two rows may be two parts of one controller.
+    /// The controller's name in Kubernetes, as in `--controllers`. Two rows may be two parts of one controller.
     pub(crate) name: &'static str,
-    /// The service account in `kube-system` that it acts as, or the user, if it has a colon.
+    /// The service account in `kube-system` as which the controller acts, or a user name if it contains a colon.
     pub(crate) identity: &'static str,
-    /// Keys that are worked on at the same time.
+    /// The number of keys that are reconciled concurrently.
     pub(crate) workers: usize,
-    /// Registers with the informers and returns what reconciles one key.
+    /// The function that registers the controller's event handlers and returns the controller.
     pub(crate) start: fn(&Context, &Queue) -> Arc<dyn Controller>,
 }
 

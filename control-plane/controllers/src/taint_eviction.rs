@@ -1,8 +1,8 @@
-//! Taint eviction: deletes pods from nodes whose NoExecute taints they do not tolerate, or no longer.
+//! The taint eviction controller: deletes pods from nodes with NoExecute taints that they do not tolerate, or no longer tolerate.
 //!
-//! A pod's timer starts when the controller first sees the pod under such a taint. The deadline stays when one taint replaces
-//! another. A new leader continues from the taint's `timeAdded`, where upstream starts again. Time that ran out while the cluster
-//! was off evicts nothing before the nodes could boot.
+//! A pod's timer starts when the controller first sees the pod under such a taint. The deadline stays when one taint replaces another. A
+//! new leader continues from the taint's `timeAdded`, whereas upstream restarts the timer. A deadline that passed while the cluster was off
+//! evicts nothing before the nodes have had time to boot.
 //!
 //! Upstream: `pkg/controller/tainteviction`.
 
@@ -25,10 +25,10 @@ use crate::error::Outcome;
 use crate::node_lifecycle::{BY_NODE, pods_by_node};
 use crate::support::{Meta, condition, node_name, taints};
 
-/// A timer that starts so soon after the leader has started continues one of the former leader.
+/// The handover period after a leader starts. A timer that starts within it continues a timer of the previous leader.
 const HANDOVER: SignedDuration = SignedDuration::from_secs(30);
 
-/// By pod: its uid, and when it has to go.
+/// The UID and eviction deadline of each pod, by key.
 type Deadlines = Arc<Mutex<HashMap<ObjectKey, (String, Timestamp)>>>;
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -78,12 +78,14 @@ fn no_execute(node: &Node) -> impl Iterator<Item = &Taint> {
         .filter(|taint| taint.effect == "NoExecute")
 }
 
-/// A pod that was deleted for another reason is still marked as disrupted: a Job's failure policy may depend on that.
+/// Returns whether the pod is being deleted and is marked with `DisruptionTarget`. A pod that was deleted for another reason must still get
+/// that mark, because a Job's failure policy may depend on it.
 fn is_evicted(pod: &Pod) -> bool {
     pod.is_deleting() && condition(pod, "DisruptionTarget").is_some_and(|c| c.status == "True")
 }
 
-/// A time that passed well before this leader began passed without any leader: its nodes get five minutes to come back.
+/// Postpones a deadline that passed well before this leader started, and thus during an outage, so that the nodes get five minutes to come
+/// back.
 fn after_outage(at: Timestamp, started: Timestamp) -> Timestamp {
     if at < started - HANDOVER {
         started + SignedDuration::from_mins(5)
@@ -146,7 +148,7 @@ impl TaintEviction {
     }
 }
 
-/// Says in the pod's status why it goes, and deletes it.
+/// Records the reason for the disruption in the pod's status, and deletes the pod.
 pub(crate) async fn delete_disrupted(
     client: &Client,
     pod: &Pod,
@@ -179,7 +181,8 @@ pub(crate) fn disruption_target(
         "observedGeneration": pod.metadata.generation, "reason": reason, "message": message, "lastTransitionTime": Time(now)}]}})
 }
 
-/// When the pod has to go; none if it may stay. `known` is the result of the last look, and `started` the start of this leader.
+/// Returns the pod's eviction deadline, or `None` if it may stay. `known` is the previously computed deadline, and `started` is this
+/// leader's start time.
 ///
 /// Upstream: `processPodOnNode`.
 fn deadline(
@@ -218,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_that_was_off_lets_its_nodes_boot() {
+    fn eviction_deadlines_missed_during_an_outage_are_postponed_so_nodes_can_boot() {
         let at = |second| Timestamp::from_second(second).expect("a time");
         let found = [0, 990, 1100].map(|due| after_outage(at(due), at(1000)));
         assert_eq!(found, [1300, 990, 1100].map(at));
@@ -230,7 +233,7 @@ mod tests {
         Timestamp::from_second(second).expect("a time")
     }
 
-    /// Taints with their ages; tolerations with their seconds. Times are seconds from now.
+    /// Returns a pod's eviction deadline for `taints` with their ages and `tolerations` with their seconds. Times are in seconds from now.
     fn check(
         taints: &[(&str, Option<i64>)],
         tolerations: &[(&str, Option<i64>)],
@@ -287,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_running_timer_keeps_its_deadline() {
+    fn a_running_eviction_timer_keeps_its_deadline() {
         let both = [("a", Some(40)), ("b", Some(40))];
         assert_eq!(check(&[("a", None)], &both, Some(5), -1000), Some(5));
         assert_eq!(check(&[("b", Some(0))], &both, Some(5), -1000), Some(5));
@@ -297,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_new_leader_counts_from_time_added() {
+    fn only_a_new_leader_counts_tolerations_from_the_taints_time_added() {
         let check = |age, started| check(&[("a", Some(age))], &[("a", Some(300))], None, started);
         assert_eq!(check(60, -1), Some(240));
         assert_eq!(check(5000, -1), Some(200), "from when the pod came");

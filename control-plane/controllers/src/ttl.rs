@@ -1,5 +1,5 @@
-//! How long the agents of nodes may keep ConfigMaps and Secrets before they ask again: an annotation on every node, the
-//! longer the more nodes there are.
+//! The TTL controller: sets the annotation on every node that says how long its agent may cache ConfigMaps and Secrets. The time grows with
+//! the number of nodes.
 //!
 //! Upstream: `pkg/controller/ttl`.
 
@@ -16,7 +16,8 @@ use crate::error::Outcome;
 use crate::support::Meta;
 
 const TTL: &str = "node.alpha.kubernetes.io/ttl";
-/// From how many nodes to how many, and the seconds. The steps overlap, so that a node that comes and goes changes nothing.
+/// The TTL steps: the minimum and maximum number of nodes, and the TTL in seconds. The steps overlap, so that a node that comes and goes
+/// changes nothing.
 const STEPS: [(usize, usize, u32); 5] = [
     (0, 100, 0),
     (90, 500, 15),
@@ -74,7 +75,7 @@ impl Controller for Ttl {
 }
 
 impl Ttl {
-    /// The step for the nodes that there are now. When it changes, every node is looked at.
+    /// Returns the TTL step for the current number of nodes. When the step changes, all nodes are queued.
     fn step(&self) -> usize {
         let mut held = self.step.lock();
         let step = next(*held, self.nodes.count());
@@ -103,7 +104,7 @@ mod tests {
     use super::next;
 
     #[test]
-    fn a_step_is_kept_while_it_fits() {
+    fn a_ttl_step_is_kept_while_the_node_count_is_in_its_range() {
         for (from, nodes, expect) in [
             (0, 100, 0),
             (0, 101, 1),

@@ -1,7 +1,7 @@
-//! Controllers of claims and volumes: one file each, or a folder where it has parts.
+//! The controllers of claims and volumes, each in one file or one folder.
 //!
-//! Which volume suits which claim, the names of annotations, and who belongs to whom are in `api_client::storage`, which the
-//! scheduler shares.
+//! The rules for matching and binding volumes and claims, and the names of annotations, are in `api_client::storage`, which the scheduler
+//! shares.
 //!
 //! Upstream: `pkg/controller/volume`.
 

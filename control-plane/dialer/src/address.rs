@@ -1,7 +1,7 @@
-//! To which addresses the API server connects for others.
+//! Restricts the addresses to which the API server connects on behalf of clients.
 //!
-//! They stand in objects that nodes and users write. What listens on the server's own loopback or link trusts whoever
-//! reaches it, so these are not to be reached through the API.
+//! The addresses come from objects that nodes and users write. Services on the server's own loopback or link trust whoever reaches them, so
+//! they must not be reachable through the API.
 
 use std::net::IpAddr;
 
@@ -12,10 +12,11 @@ use api_machinery::Status;
 pub struct AllowedAddress(IpAddr);
 
 impl AllowedAddress {
-    /// For proxies, which say anything to whatever listens there.
+    /// Validates the target address of a proxy request, which can send anything to whatever listens there.
     ///
     /// # Errors
-    /// 400 for addresses that are no other machine's: loopback, link-local, multicast and the like.
+    ///
+    /// Returns 400 for addresses that do not belong to another machine: loopback, link-local, multicast and the like.
     pub fn for_proxy(address: &str) -> Result<Self, Status> {
         let address = address.parse().ok().map(|ip: IpAddr| ip.to_canonical());
         let address = address.filter(|ip| Self::is_for_proxy(*ip));
@@ -28,11 +29,12 @@ impl AllowedAddress {
         !address.is_loopback() && is_unicast(address)
     }
 
-    /// For a node's agent: it has to present a certificate of the cluster for the address, and on a single machine it may
-    /// be on the loopback.
+    /// Validates the address of a node's agent. Loopback is allowed for single-machine clusters, because the agent must present a cluster
+    /// certificate for the address.
     ///
     /// # Errors
-    /// 400 for addresses that no agent has.
+    ///
+    /// Returns 400 for addresses that no agent can have.
     pub fn for_agent(address: IpAddr) -> Result<Self, Status> {
         let address = Some(address.to_canonical()).filter(|ip| is_unicast(*ip));
         address.map(Self).ok_or_else(not_allowed)
@@ -47,7 +49,7 @@ fn not_allowed() -> Status {
     Status::bad_request("address not allowed")
 }
 
-/// Whether it is one host's, on more than one link.
+/// Returns whether the address is a unicast address that is valid beyond one link.
 fn is_unicast(address: IpAddr) -> bool {
     let link_local = match address {
         IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),

@@ -1,5 +1,5 @@
-//! HTTPS to a Service, or to a host by its name: connections are kept and shared, and each new one to a Service leads to an
-//! endpoint that is ready then.
+//! An HTTPS client for a Service or a named host. Connections are pooled and shared, and each new connection to a Service goes to an
+//! endpoint that is ready at that time.
 
 use std::error::Error;
 use std::net::IpAddr;
@@ -28,22 +28,22 @@ use super::{DialError, Dialer, Stream, dial, trust};
 
 /// How long a TLS handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Connections to one server that are kept while nobody needs them, and for how long.
+/// The maximum number of idle connections that are kept to one server.
 const IDLE_CONNECTIONS: usize = 32;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The most headers in a response. Go limits only their size.
 pub const MAX_HEADERS: usize = 1000;
-/// A silent HTTP/2 connection is probed this often,
+/// The interval at which a silent HTTP/2 connection is pinged.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
-/// and is given up when a probe stays unanswered for this long.
+/// The time after which an HTTP/2 connection with an unanswered ping is closed.
 const PING_TIMEOUT: Duration = Duration::from_secs(15);
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// Where others' configuration says that a server is.
+/// The location of a server, as a user's configuration specifies it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Location {
-    /// Name or address, and port.
+    /// A host name or IP address, and a port.
     Host(String, u16),
     Service {
         namespace: String,
@@ -53,7 +53,7 @@ pub enum Location {
 }
 
 impl Location {
-    /// For whom the server's certificate must be.
+    /// Returns the name for which the server's certificate must be valid.
     pub fn server_name(&self) -> String {
         match self {
             Self::Host(host, _) => host.trim_matches(['[', ']']).to_owned(),
@@ -63,7 +63,7 @@ impl Location {
         }
     }
 
-    /// As it stands in URLs.
+    /// Returns the server's authority, as it appears in URLs.
     pub fn authority(&self) -> String {
         match self {
             Self::Host(host, port) => format!("{host}:{port}"),
@@ -82,7 +82,7 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// `tls` says whom to trust and what to offer by ALPN.
+    /// Creates a connector. `tls` specifies the trusted CAs and the ALPN protocols to offer.
     pub fn new(dialer: Arc<Dialer>, location: Location, tls: ClientConfig) -> Self {
         Self {
             dialer,
@@ -118,10 +118,11 @@ impl Connector {
             .build(self)
     }
 
-    /// A connection of its own.
+    /// Opens a dedicated TLS connection outside the pool.
     ///
     /// # Errors
-    /// When nothing is ready behind a Service, or what is there is not reached or not trusted.
+    ///
+    /// Fails if a Service has no ready endpoint, or the server is unreachable or not trusted.
     pub async fn open(&self) -> Result<TlsStream<Stream>, Failure> {
         if let Location::Host(..) = &*self.location {
             self.dialer.admit_host(&self.location.server_name())?;
@@ -256,7 +257,7 @@ impl hyper::rt::Write for TlsConnection {
     }
 }
 
-/// The innermost reason: clients wrap what a user wants to know.
+/// Returns the message of the innermost error, because HTTP clients wrap the cause that a user needs to see.
 pub fn cause(error: &(dyn Error + 'static)) -> String {
     let mut innermost = error;
     while let Some(source) = innermost.source() {

@@ -1,4 +1,4 @@
-//! Why a connection could not be opened. Direct failures read as Go's, because users see them in API responses.
+//! The errors of opening a connection. Failures of direct connections have Go's messages, because users see them in API responses.
 
 use std::io::{Error, ErrorKind};
 use std::net::SocketAddr;
@@ -31,10 +31,10 @@ pub(crate) enum DialFailure {
 /// Why there is no stream through a node's tunnel.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TunnelError {
-    /// The agent's message: the address is neither one of its pods' nor its own.
+    /// The agent refused, with this message, because the address belongs neither to one of its pods nor to the node.
     #[error("{0}")]
     Forbidden(String),
-    /// The agent's message: it could not connect.
+    /// The agent could not connect to the address, and sent this message.
     #[error("{0}")]
     Unreachable(String),
     #[error("node {node:?} has no open tunnel to this server")]

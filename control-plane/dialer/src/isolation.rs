@@ -8,12 +8,12 @@ use api_machinery::ObjectExt;
 
 use crate::Dialer;
 
-/// While it is in effect, connections lead only to loopback and to the cluster's own nodes.
+/// A switch that, while in effect, restricts connections to loopback and to the cluster's own nodes.
 #[derive(Clone)]
 pub struct Isolation(Arc<dyn Fn() -> bool + Send + Sync>);
 
 impl Isolation {
-    /// `is_in_effect` is asked for each new connection.
+    /// Creates an isolation that calls `is_in_effect` for each new connection.
     pub fn when(is_in_effect: impl Fn() -> bool + Send + Sync + 'static) -> Self {
         Self(Arc::new(is_in_effect))
     }
@@ -32,7 +32,7 @@ impl fmt::Debug for Isolation {
 pub(crate) struct Isolated;
 
 impl Dialer {
-    /// To be called once, before the first connection.
+    /// Installs the isolation. Must be called once, before the first connection.
     pub fn isolate(&self, isolation: Isolation) {
         self.isolation.get_or_init(|| isolation);
     }
@@ -41,7 +41,7 @@ impl Dialer {
         self.admit(|| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()))
     }
 
-    /// The original's Nodes have no addresses in a copy.
+    /// Fails under isolation unless the Node has addresses. In a restored copy, the Nodes of the original cluster have none.
     pub(crate) fn admit_node(&self, name: &str) -> Result<(), Isolated> {
         self.admit(|| {
             let node = self.reader.get("", "nodes", "", name);

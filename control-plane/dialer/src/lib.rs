@@ -1,7 +1,7 @@
 //! dialer: connections from the API server to pods, node agents and the endpoints of Services.
 //!
-//! A master that runs a node is in the network of pods and connects by itself. Any other goes through the connection that the
-//! node's agent keeps to it, if there is one. Callers do not see which route was taken.
+//! A master that runs a node is in the pod network and connects directly. Any other master goes through the tunnel that the node's agent
+//! keeps open to it, if there is one. Callers do not see which route was taken.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/server/egressselector`.
 
@@ -51,10 +51,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a direct connection may take before the tunnel is tried as well.
 const HEAD_START: Duration = Duration::from_millis(300);
 
-/// What is to be reached.
+/// The destination of a connection.
 #[derive(Clone, Debug)]
 pub struct Target {
-    /// The node that it runs on, as the API knows it. Empty where it runs on none: it can only be dialed directly.
+    /// The name of the Node on which the target runs. If it is empty, the target can only be dialed directly.
     pub node: String,
     pub host: AllowedAddress,
     pub port: u16,
@@ -66,7 +66,7 @@ impl Target {
     }
 }
 
-/// A connection's two directions.
+/// A bidirectional byte stream.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 

@@ -12,7 +12,7 @@ use hyper_util::rt::TokioIo;
 
 use super::{Location, Stream};
 
-/// The three variables.
+/// The proxy settings from the variables `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`.
 #[derive(Clone, Debug, Default)]
 pub struct ProxySettings {
     pub http_proxy: String,
@@ -88,7 +88,8 @@ fn first(names: [&str; 2]) -> String {
     values.find(|value| !value.is_empty()).unwrap_or_default()
 }
 
-/// An entry of `NO_PROXY` without what only Go knows: a port, and a star before a domain. None if it is for another port.
+/// Strips the parts of a `NO_PROXY` entry that only Go understands: a port, and a star before a domain. Returns `None` if the entry is for
+/// another port.
 fn for_port(entry: &str, port: u16) -> Option<&str> {
     let host = match entry.rsplit_once(':') {
         Some((host, only)) if !host.contains(':') || host.ends_with(']') => {
@@ -100,7 +101,7 @@ fn for_port(entry: &str, port: u16) -> Option<&str> {
     Some(domain.unwrap_or(host)).filter(|host| !host.is_empty())
 }
 
-/// Why a proxy does not lead to a server.
+/// The reason why a connection through a proxy failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ProxyError {
     #[error("proxyconnect tcp: {0}")]

@@ -1,7 +1,7 @@
 //! Resolves a Service to one of its ready endpoints, chosen at random.
 //!
-//! Webhooks and aggregated APIs are reached so. Whoever configures those is an administrator, and the server must show a
-//! certificate: their Services may lead to other machines as well as to pods. What proxies may reach is a narrower matter.
+//! Webhooks and aggregated APIs are reached this way. Only an administrator configures them, and their server must present a certificate,
+//! so their Services may lead to other machines as well as to pods. Proxy requests are more restricted.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/util/proxy/proxy.go`.
 
@@ -17,17 +17,18 @@ use crate::AllowedAddress;
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 impl Dialer {
-    /// The name outside of the cluster that a Service stands for, if it does.
+    /// Returns the external DNS name of a Service of type `ExternalName`, or `None` for any other Service.
     pub fn external_name(&self, namespace: &str, name: &str) -> Option<String> {
         let service = self.reader.get("", "services", namespace, name)?;
         let host = service.text(&["spec", "externalName"]);
         (service.text(&["spec", "type"]) == "ExternalName").then(|| host.to_owned())
     }
 
-    /// What stands behind the port of a Service now.
+    /// Resolves a port of a Service to a target that currently serves it.
     ///
     /// # Errors
-    /// 404 without the Service, 503 where it has no such port or nothing ready behind it.
+    ///
+    /// Returns 404 if the Service does not exist, and 503 if it has no such port or no ready endpoint.
     pub fn service(&self, namespace: &str, name: &str, port: u16) -> Result<Target, Status> {
         let service = self.reader.get("", "services", namespace, name);
         let service = service.ok_or_else(|| Status::not_found("", "service", name))?;
@@ -85,7 +86,8 @@ impl Dialer {
             .next()
     }
 
-    /// The node of the pod that an endpoint names, empty if it names none; none if the address is not the pod's.
+    /// Returns the node of the pod that an endpoint refers to, or an empty string if it refers to no pod. Returns `None` if the pod is
+    /// missing or does not have `address`.
     fn node_of(&self, endpoint: &Value, address: &str) -> Option<String> {
         let target = &endpoint["targetRef"];
         if target.text(&["kind"]) != "Pod" {

@@ -1,4 +1,4 @@
-//! TLS to pods: their certificates are their own matter, so none is refused, as upstream's proxy does it.
+//! TLS for connections to pods. Like upstream's proxy, it does not verify their certificates.
 
 use std::sync::{Arc, LazyLock};
 
@@ -11,7 +11,7 @@ static SKIP_VERIFY: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
     Arc::new(config)
 });
 
-/// Accepts any certificate and presents none.
+/// Returns a TLS configuration that accepts any server certificate and presents no client certificate.
 pub fn skip_verify_config() -> Arc<ClientConfig> {
     SKIP_VERIFY.clone()
 }

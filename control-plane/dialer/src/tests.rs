@@ -1,4 +1,5 @@
-//! Which route a connection takes. Nodes are played by HTTP/2 servers that connect everything with one server, or refuse.
+//! Tests of the route that a connection takes. Nodes are faked by HTTP/2 servers that either forward every stream to one server or reject
+//! it.
 
 use api_client::fake::Objects;
 use http::StatusCode;
@@ -27,7 +28,7 @@ async fn read(connected: Result<Stream, DialError>) -> String {
     text
 }
 
-/// A server on this machine that says who it is.
+/// Starts a local server that responds with its `name`, and returns its address.
 async fn server(name: &'static str) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("port");
     let address = listener.local_addr().expect("address");
@@ -45,7 +46,7 @@ async fn open_tunnel_to_a_pod(dialer: &Dialer, node: &'static str) {
 }
 
 #[tokio::test]
-async fn a_master_without_a_node_takes_the_nodes_tunnel() {
+async fn master_outside_the_pod_network_connects_through_the_node_tunnel() {
     let dialer = dialer();
     let address = server("local").await;
     open_tunnel_to_a_pod(&dialer, "a").await;
@@ -65,7 +66,7 @@ async fn a_master_without_a_node_takes_the_nodes_tunnel() {
 }
 
 #[tokio::test]
-async fn a_master_with_a_node_takes_its_own_network() {
+async fn master_in_the_pod_network_connects_directly() {
     let dialer = dialer();
     dialer.join_pod_network();
     open_tunnel_to_a_pod(&dialer, "a").await;
@@ -91,7 +92,7 @@ async fn an_address_that_the_node_forbids_is_dialed_directly() {
 }
 
 #[tokio::test]
-async fn a_request_waits_for_the_tunnel_that_comes() {
+async fn request_waits_until_the_node_opens_a_tunnel() {
     let dialer = Arc::new(dialer());
     let nobody = SocketAddr::from(([127, 0, 0, 1], testbed_core::free_port().expect("a port")));
     let (asking, asked) = (dialer.clone(), target("a", nobody));
@@ -102,7 +103,7 @@ async fn a_request_waits_for_the_tunnel_that_comes() {
 }
 
 #[tokio::test]
-async fn a_node_keeps_only_so_many_tunnels() {
+async fn ninth_tunnel_of_a_node_replaces_the_oldest() {
     let dialer = dialer();
     open_tunnel_to_a_pod(&dialer, "a").await;
     let first = dialer.tunnels.newest("a").expect("a tunnel");
@@ -115,7 +116,7 @@ async fn a_node_keeps_only_so_many_tunnels() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_waits_for_ever_for_a_tunnel() {
+async fn waiting_for_a_tunnel_times_out() {
     let address = "192.0.2.7:80".parse().expect("an address");
     match dialer().tunnels.connect("a", address).await {
         Err(error @ TunnelError::NoTunnel { .. }) => {
@@ -129,7 +130,7 @@ async fn nobody_waits_for_ever_for_a_tunnel() {
 }
 
 #[test]
-fn services_lead_to_what_is_ready() {
+fn services_resolve_to_ready_endpoints() {
     let objects = Objects::default();
     let ports = json!([{"name": "web", "port": 443}, {"name": "other", "port": 80}]);
     let service = json!({"metadata": {"namespace": "n", "name": "s"}, "spec": {"ports": ports}});
@@ -196,7 +197,7 @@ async fn an_external_name_leads_to_loopback_only_if_that_is_allowed() {
 }
 
 #[tokio::test]
-async fn a_copy_connects_only_to_its_own_nodes() {
+async fn isolated_cluster_copy_connects_only_to_its_own_nodes() {
     let objects = Objects::default();
     let status = json!({"addresses": [{"type": "InternalIP", "address": "127.0.0.1"}]});
     objects.put(

@@ -13,14 +13,15 @@ use tls_verify::{CaBundleError, CaVerifier, SkipVerify};
 pub enum Trust<'a> {
     /// Any certificate is accepted.
     SkipVerify,
-    /// Those signed by a CA of this PEM bundle; if it is empty, by one of the system's CAs.
+    /// Certificates signed by a CA of this PEM bundle are accepted. If the bundle is empty, the system's CAs are trusted.
     Bundle(&'a [u8]),
 }
 
-/// How to connect to a server. `identity` is presented to servers that ask for a client certificate.
+/// Builds the TLS configuration for connecting to a server. `identity` is presented to servers that ask for a client certificate.
 ///
 /// # Errors
-/// Where the bundle has no certificate.
+///
+/// Fails if the CA bundle contains no certificate.
 pub fn client_tls(
     trust: Trust<'_>,
     identity: Option<Arc<dyn ResolvesClientCert>>,
@@ -41,7 +42,7 @@ pub fn client_tls(
     })
 }
 
-/// Why a handshake failed, in Go's words where administrators know them.
+/// Describes a handshake failure, using Go's error text for the errors that administrators know from Go programs.
 pub(super) fn go_message(error: &rustls::Error) -> String {
     let rustls::Error::InvalidCertificate(reason) = error else {
         return format!("tls: {error}");

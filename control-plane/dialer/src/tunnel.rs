@@ -1,7 +1,7 @@
 //! The server's end of the tunnel that a node agent opens with `POST /xebec/tunnel`.
 //!
-//! The agent's request is upgraded to HTTP/2 with the roles turned round: this side asks (`CONNECT ADDRESS:PORT`), the agent
-//! connects and carries the bytes.
+//! The agent's request is upgraded to HTTP/2 with the roles reversed: this side sends requests (`CONNECT ADDRESS:PORT`), and the agent
+//! connects and forwards the bytes.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,19 +17,19 @@ use super::Dialer;
 
 /// How long a tunnel is used for new streams. Agents open the next one sooner, and are authenticated again then.
 const LIFETIME: Duration = Duration::from_secs(12 * 3600);
-/// A silent tunnel is probed this often, so that a dead node is noticed,
+/// The interval at which an idle tunnel is pinged, so that a dead node is noticed.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
-/// and is given up when a probe stays unanswered for this long.
+/// The time after which a tunnel with an unanswered ping is closed.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bytes that a node may send ahead on one stream.
+/// The HTTP/2 flow-control window of one stream: the bytes that a node may send ahead on it.
 const STREAM_WINDOW_BYTES: u32 = 128 << 10;
-/// The same on all streams of a tunnel: as much as the streams that an agent carries have together, so that some which are
-/// not read stop no others.
+/// The HTTP/2 flow-control window of a whole tunnel. It equals the windows of all streams that an agent carries, so that unread streams do
+/// not block the others.
 const TUNNEL_WINDOW_BYTES: u32 = 128 << 20;
-/// Bytes of one stream that wait to be sent.
+/// The size of the send buffer of one stream.
 const SEND_BUFFER_BYTES: usize = 128 << 10;
 
-/// Uses the connection until it ends.
+/// Uses an agent's upgraded connection as a tunnel to its node until the connection ends.
 pub async fn serve_tunnel(
     dialer: Arc<Dialer>,
     node: String,

@@ -22,19 +22,19 @@ use tokio_util::sync::CancellationToken;
 use super::Stream;
 use crate::error::TunnelError;
 
-/// How long a request waits for a node that keeps no tunnel at the moment: a master that has just started is found again
-/// within a second or two.
+/// How long a request waits for a node that currently has no tunnel. Nodes reconnect to a master that has just started within a second or
+/// two.
 const TUNNEL_WAIT_TIMEOUT: Duration = Duration::from_secs(4);
-/// Tunnels that one node may have; the oldest one goes when it opens a further one.
+/// The maximum number of tunnels per node. Opening one more drops the oldest.
 const TUNNELS_PER_NODE: usize = 8;
-/// Bytes of a node's reason that are passed on.
+/// The maximum number of bytes of a node's error text that are passed on.
 const REASON_BYTES_LIMIT: usize = 1024;
 
-/// Of one node.
+/// One tunnel connection from a node to this master.
 pub(super) struct Tunnel {
     sender: SendRequest<Empty<Bytes>>,
     is_only_route: AtomicBool,
-    /// Cancelled when newer ones have replaced it.
+    /// Cancelled when newer tunnels have replaced this tunnel.
     pub replaced: CancellationToken,
 }
 
@@ -45,14 +45,14 @@ impl Tunnel {
     }
 }
 
-/// Why there is no stream.
+/// The reason why a stream could not be opened through a tunnel.
 enum Failure {
-    /// The tunnel broke; another one may do.
+    /// The tunnel broke. Another tunnel may still work.
     Broken(hyper::Error),
     Rejected(TunnelError),
 }
 
-/// By node, the oldest first.
+/// The open tunnels of each node, the oldest first.
 pub(super) struct Tunnels {
     of: Mutex<HashMap<String, Vec<Arc<Tunnel>>>>,
     changes: watch::Sender<()>,
@@ -109,10 +109,12 @@ impl Tunnels {
         }
     }
 
-    /// Has the node connect to `address`, which must be one of its pods' or its agent's. Waits a little for a tunnel.
+    /// Asks the node to connect to `address`, which must belong to one of its pods or to its agent. Waits briefly for a tunnel if there is
+    /// none.
     ///
     /// # Errors
-    /// What the node says, or that there is no tunnel.
+    ///
+    /// Fails with the node's error, or if the node has no tunnel.
     pub async fn connect(&self, node: &str, address: SocketAddr) -> Result<Stream, TunnelError> {
         let deadline = Instant::now() + TUNNEL_WAIT_TIMEOUT;
         let mut error = TunnelError::NoTunnel { node: node.into() };
@@ -131,7 +133,7 @@ impl Tunnels {
         Err(error)
     }
 
-    /// The newest tunnel, as soon as it is not the one that is known to be broken.
+    /// Waits until the node's newest tunnel is not the `broken` one and returns it, or returns `None` at the deadline.
     async fn other_than(
         &self,
         broken: Option<&Arc<Tunnel>>,

@@ -7,14 +7,14 @@ use serde_json::{Value, json};
 
 use crate::InflightLimits;
 
-/// Whether the API servers own an object's `spec`.
+/// The annotation that says whether the API servers keep an object's `spec` up to date.
 const AUTO_UPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
 const EXEMPT: &str = "exempt";
 pub(crate) const CATCH_ALL: &str = "catch-all";
 const EVERYBODY: &[&str] = &["system:unauthenticated", "system:authenticated"];
 const ALL: &[&str] = &["*"];
 
-/// Name, shares, lendable percent, queues, hand size.
+/// The suggested priority levels, each as name, shares, lendable percent, number of queues and hand size.
 const SUGGESTED_LEVELS: [(&str, u32, u32, u32, u32); 6] = [
     ("system", 30, 33, 64, 6),
     ("node-high", 40, 25, 64, 6),
@@ -85,7 +85,7 @@ pub fn schemas() -> Vec<Value> {
     ]
 }
 
-/// The levels and schemas that stand for the two plain limits of a server without priority and fairness.
+/// Returns the priority levels and FlowSchemas that implement the two max-in-flight limits of a server without priority and fairness.
 pub(crate) fn max_in_flight(limits: InflightLimits) -> (Vec<Value>, Vec<Value>) {
     let levels = [
         ("read-only", limits.read_only),
@@ -103,7 +103,7 @@ pub(crate) fn max_in_flight(limits: InflightLimits) -> (Vec<Value>, Vec<Value>) 
     (levels.into(), schemas)
 }
 
-/// Whether an object counts also while it is not stored.
+/// Returns whether the object is `exempt` or `catch-all`, which are in effect even while they are not stored.
 pub(crate) fn is_mandatory(object: &Value) -> bool {
     [EXEMPT, CATCH_ALL].contains(&object.name())
 }
@@ -113,11 +113,11 @@ pub(crate) fn is_mandatory(object: &Value) -> bool {
 pub enum Change {
     Create(Value),
     Update(Value),
-    /// It was a default of another version.
+    /// Deletes an object that was a default in another version.
     Delete(Value),
 }
 
-/// What to write, for one of the two kinds.
+/// Returns the writes that bring the stored FlowSchemas or priority levels in line with `defaults`.
 pub fn changes(defaults: Vec<Value>, stored: &[&Value]) -> Vec<Change> {
     let obsolete = stored.iter().filter(|object| {
         auto_update(object) == Some(true) && defaults.iter().all(|d| d.name() != object.name())
@@ -188,7 +188,7 @@ fn groups(names: &[&str]) -> Value {
     names.iter().map(subject).collect()
 }
 
-/// For every resource and path.
+/// Builds a FlowSchema rule that matches the subjects and verbs for every resource and non-resource URL.
 fn rule(subjects: &Value, verbs: &[&str]) -> Value {
     json!({
         "subjects": subjects,

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-/// How often the seats are divided again.
+/// How often the server's seats are redistributed among the priority levels.
 pub const BORROWING_PERIOD: Duration = Duration::from_secs(10);
-/// What a period keeps of earlier demand: a half-life of five minutes.
+/// The fraction of the smoothed seat demand that carries over into the next period. It gives a half-life of five minutes.
 const SMOOTHING: f64 = 0.977;
 
 /// The seats that a level's requests held or waited for during a period.
@@ -36,7 +36,8 @@ impl Allocation {
         self.demand = demand;
     }
 
-    /// A level gets back what it has lent as soon as it has needed it.
+    /// Returns the minimum number of seats for the level. It follows the peak demand, so a level gets back lent seats as soon as it has
+    /// needed them.
     fn floor(&self) -> f64 {
         if self.is_exempt {
             self.demand.high_watermark.max(self.lower)

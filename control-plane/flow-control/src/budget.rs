@@ -1,9 +1,9 @@
-//! A limit that no single holder can exhaust: each may hold only as much as stays free for the others.
+//! A shared limit that no single holder can exhaust: each holder may hold only as much as stays free for the others.
 
 use foldhash::HashMap;
 use parking_lot::Mutex;
 
-/// Who holds how much.
+/// The amount of a budget that each holder has reserved.
 #[derive(Debug, Default)]
 pub(crate) struct Holdings {
     by_holder: HashMap<u64, usize>,
@@ -33,7 +33,7 @@ impl Holdings {
     }
 }
 
-/// An amount that many share. One holder gets half of it at most, the next half of the rest, and so on.
+/// A limited amount shared among many holders. One holder gets at most half of it, the next half of the rest, and so on.
 #[derive(Debug)]
 pub struct Budget {
     holdings: Mutex<Holdings>,
@@ -67,7 +67,7 @@ impl Budget {
 }
 
 impl Reservation<'_> {
-    /// Grows to at least `amount`; false where the holder would exceed its share.
+    /// Grows the reservation to at least `amount`. Returns `false` if the holder would exceed its share.
     pub fn grow_to(&mut self, amount: usize) -> bool {
         if amount <= self.amount {
             return true;
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_holder_leaves_as_much_as_it_takes() {
+    fn budget_holder_may_reserve_only_as_much_as_stays_free() {
         let budget = Budget::new(64);
         let mut all = [1, 2, 3].map(|holder| budget.reservation(holder));
         for (reservation, most) in all.iter_mut().zip([32, 16, 8]) {

@@ -21,14 +21,15 @@ use crate::schema::SchemaSpec;
 use crate::streams::Streams;
 use crate::{RequestDigest, Seats, StreamSeat, bootstrap, hash};
 
-/// Writes of scheduler and controllers that run at once. The store commits in order, so every other write waits for as many.
+/// The number of concurrent writes of the scheduler and controllers, per processor. The store commits in order, so any other write may wait
+/// behind that many.
 const LOOPBACK_WRITES_PER_PROCESSOR: usize = 32;
 const LOOPBACK_WRITES_LIMIT: usize = 128;
-/// Requests of a level that wait for another process; one flow gets half.
+/// The maximum number of requests per level that have released their seats to wait for another process. One flow gets at most half.
 const RELEASED_LIMIT: usize = 2000;
-/// Seats of one request at most,
+/// The maximum number of seats that one request takes.
 const REQUEST_SEATS_LIMIT: usize = 10;
-/// and its part of a level that has queues.
+/// The largest fraction of a queuing level's seats that one request takes.
 const REQUEST_SEATS_FRACTION: f64 = 0.15;
 
 static UID_HEADERS: [HeaderName; 2] = [
@@ -36,14 +37,15 @@ static UID_HEADERS: [HeaderName; 2] = [
     HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid"),
 ];
 
-/// The size of a server.
+/// The API server's limits on concurrent requests.
 #[derive(Clone, Copy, Debug)]
 pub struct InflightLimits {
-    /// `--max-requests-inflight`.
+    /// The value of `--max-requests-inflight`.
     pub read_only: u32,
-    /// `--max-mutating-requests-inflight`.
+    /// The value of `--max-mutating-requests-inflight`.
     pub mutating: u32,
-    /// With it the priority levels share the sum of both. Without it each is a limit of its own, and 0 is none.
+    /// Whether priority and fairness is enabled. If so, the priority levels share the sum of both limits. Otherwise each limit applies
+    /// separately, and 0 means unlimited.
     pub priority_and_fairness: bool,
 }
 
@@ -61,7 +63,7 @@ impl Default for InflightLimits {
 #[derive(Debug)]
 pub struct FlowControl {
     limits: InflightLimits,
-    /// In the order of their precedence. One is `catch-all`.
+    /// The FlowSchemas with their levels, in order of matching precedence. They always include `catch-all`.
     schemas: ArcSwap<Vec<Arc<Classification>>>,
     pub(crate) levels: Mutex<Levels>,
     loopback_writes: Arc<Level>,
@@ -78,7 +80,7 @@ pub(crate) struct Levels {
 pub(crate) struct ConfiguredLevel {
     pub level: Arc<Level>,
     pub allocation: Allocation,
-    /// Its object is deleted, and its last requests drain.
+    /// Whether the level's PriorityLevelConfiguration is deleted and its last requests are draining.
     pub is_quiescing: bool,
     queuing: Queuing,
     uid: Option<HeaderValue>,
@@ -92,12 +94,13 @@ pub struct Classification {
     level: Arc<Level>,
     is_exempt: bool,
     seats_limit: usize,
-    /// For [`UID_HEADERS`].
+    /// The UIDs of the FlowSchema and the priority level, as values of [`UID_HEADERS`].
     uids: [Option<HeaderValue>; 2],
 }
 
 impl Classification {
-    /// Names both in a response, by uid: not every client may know their names.
+    /// Sets the response headers that identify the FlowSchema and the priority level. They carry UIDs, because not every client may know
+    /// the names.
     pub fn set_headers(&self, headers: &mut HeaderMap) {
         for (name, uid) in UID_HEADERS.iter().zip(&self.uids) {
             if let Some(uid) = uid {
@@ -108,7 +111,7 @@ impl Classification {
 }
 
 impl FlowControl {
-    /// With the mandatory objects alone, until [`Self::configure`].
+    /// Creates flow control with only the mandatory FlowSchemas and levels, which apply until [`Self::configure`] is called.
     pub fn new(limits: InflightLimits) -> Self {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         let flow = Self {
@@ -126,7 +129,7 @@ impl FlowControl {
         flow
     }
 
-    /// Follows the stored objects from now on. Requests that wait or run keep their places.
+    /// Applies the stored priority levels and FlowSchemas. Waiting and running requests keep their places.
     pub fn configure(&self, levels: &[&Value], schemas: &[&Value]) {
         if self.limits.priority_and_fairness {
             return self.apply(levels, schemas);
@@ -155,7 +158,7 @@ impl FlowControl {
         self.schemas.store(Arc::new(schemas));
     }
 
-    /// None for a dangling FlowSchema.
+    /// Pairs a FlowSchema with its priority level. Returns `None` if that level does not exist.
     fn classification(&self, levels: &Levels, schema: &Value) -> Option<Arc<Classification>> {
         let spec = SchemaSpec::deserialize(&schema["spec"]).ok()?;
         let level = levels.by_name.get(&spec.priority_level_configuration.name);
@@ -178,7 +181,7 @@ impl FlowControl {
         }))
     }
 
-    /// Divides the seats by the demand since the last call; due every [`crate::BORROWING_PERIOD`].
+    /// Redistributes the seats according to the demand since the last call. Call it every [`crate::BORROWING_PERIOD`].
     pub fn update_borrowing(&self) {
         let mut levels = self.levels.lock();
         for configured in levels.by_name.values_mut() {
@@ -188,7 +191,7 @@ impl FlowControl {
         levels.allocate();
     }
 
-    /// The first FlowSchema that matches.
+    /// Returns the first FlowSchema that matches the request, with its priority level.
     pub fn classify(&self, request: &RequestDigest<'_>) -> Arc<Classification> {
         let schemas = self.schemas.load();
         let found = schemas.iter().find(|schema| schema.spec.matches(request));
@@ -196,10 +199,12 @@ impl FlowControl {
         found.expect("catch-all is mandatory").clone()
     }
 
-    /// Waits for `seats`, or for as many as the level gives one request.
+    /// Waits for `seats` seats, capped at the level's maximum per request.
     ///
     /// # Errors
-    /// 429 where the level rejects, the flow's queues are full, or a quarter of the time until the deadline has passed.
+    ///
+    /// Returns 429 if the level rejects instead of queuing, the flow's queues are full, or a quarter of the time until the deadline has
+    /// passed.
     pub async fn enter(
         &self,
         schema: &Classification,
@@ -228,20 +233,21 @@ impl FlowControl {
         Ok(Seats::new(ticket, outer))
     }
 
-    /// Counts a stream of a user.
+    /// Counts a watch or another stream against its user's limit.
     ///
     /// # Errors
-    /// 429 where the user has too many.
+    ///
+    /// Returns 429 if the user has too many open.
     pub fn stream(&self, user: &str, is_watch: bool) -> Result<StreamSeat, Status> {
         self.streams.enter(user, is_watch)
     }
 
-    /// The watches that a write must notify ([`StreamSeat::track`]).
+    /// Returns the number of watches that a write must notify ([`StreamSeat::track`]).
     pub fn watchers(&self, write: &RequestDigest<'_>) -> usize {
         self.streams.watchers(write)
     }
 
-    /// Requests that wait: reads, writes.
+    /// Returns the numbers of queued read requests and queued write requests.
     pub fn waiting(&self) -> (usize, usize) {
         let own = self.loopback_writes.lock().waiting.requests();
         let levels = self.levels.lock();

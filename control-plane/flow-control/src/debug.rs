@@ -13,13 +13,13 @@ use crate::stats::Rejection;
 const LEVELS: &str = "ActiveQueues IsIdle IsQuiescing WaitingRequests ExecutingRequests DispatchedRequests RejectedRequests \
     TimedoutRequests CancelledRequests";
 const QUEUES: &str = "Index PendingRequests ExecutingRequests SeatsInUse NextDispatchR InitialSeatsSum MaxSeatsSum TotalWorkSum";
-/// The misspelling is upstream's.
+/// The column names of `dump_requests`. The misspelling `FlowDistingsher` is upstream's.
 const REQUESTS: &str = "FlowSchemaName QueueIndex RequestIndexInQueue FlowDistingsher ArriveTime InitialSeats FinalSeats \
     AdditionalLatency StartTime";
 const DETAILS: &str = "UserName Verb APIPath Namespace Name APIVersion Resource SubResource";
-/// Beyond this index only queues with requests are listed: a level may have millions.
+/// The queue index beyond which only non-empty queues are listed, because a level may have millions of queues.
 const IDLE_QUEUES_LIMIT: usize = 1024;
-/// A longer cell does not widen its column.
+/// The maximum width of a column. A longer cell does not widen it.
 const WIDTH_LIMIT: usize = 200;
 
 type Row = Vec<String>;
@@ -30,7 +30,7 @@ macro_rules! row {
 }
 
 impl FlowControl {
-    /// The table of this name, such as `dump_queues`.
+    /// Renders the debug table with this name, such as `dump_queues`.
     pub fn dump(&self, table: &str, with_details: bool) -> Option<String> {
         let (columns, rows_of): (&[&str], RowsOf) = match table {
             "dump_priority_levels" => (&[LEVELS], level),
@@ -115,7 +115,7 @@ fn requests(set: &QueueSet, _is_quiescing: bool) -> Vec<Row> {
     rows.collect()
 }
 
-/// As many columns as the first row has.
+/// Formats rows as aligned, comma-separated columns. The first row determines the number of columns.
 fn aligned(rows: &[Row]) -> String {
     let last = rows[0].len() - 1;
     let width = |column: usize| rows.iter().map(|row| row[column].len()).fold(6, usize::max);

@@ -15,7 +15,7 @@ use crate::{Seats, release_while, too_many_requests};
 
 /// How long a request without a deadline waits for a seat.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
-/// The queues of the levels that no PriorityLevelConfiguration describes.
+/// The queuing parameters of the internal levels, which have no PriorityLevelConfiguration.
 pub(crate) const INTERNAL_QUEUING: Queuing = Queuing {
     queues: 128,
     hand_size: 2,
@@ -28,13 +28,13 @@ pub(crate) struct Level {
     made: Instant,
 }
 
-/// A request's place in a level, in any phase; given up when dropped.
+/// A request's place in a priority level, whether it waits or runs. Dropping the ticket gives the place up.
 #[derive(Debug)]
 pub(crate) struct Ticket {
     level: Arc<Level>,
     id: usize,
     pub flow: Flow,
-    /// The reason, should it end before it starts.
+    /// The rejection reason that is recorded if the request ends before it starts.
     rejection: Rejection,
 }
 
@@ -55,7 +55,7 @@ impl Level {
         set
     }
 
-    /// Waits for seats, for a quarter of the time until the deadline.
+    /// Waits for the request's seats, for at most a quarter of the time until the deadline.
     pub async fn enter(
         self: &Arc<Self>,
         request: Request,
@@ -68,7 +68,7 @@ impl Level {
         }
     }
 
-    /// The same for one seat of an internal level.
+    /// Waits for one seat of an internal level on behalf of `flow`.
     pub async fn enter_as(self: &Arc<Self>, flow: Flow) -> Result<Ticket, Status> {
         self.enter(
             Request {
@@ -128,7 +128,8 @@ impl Ticket {
         self.level.lock().release(self.id);
     }
 
-    /// Of a request's concurrent waits only the first to end queues: an entry has one waker.
+    /// Reacquires the seats that the request released. If it has several concurrent waits, only the first to end queues, because an entry
+    /// has one waker.
     pub async fn resume(&self) {
         let is_queued = {
             let mut set = self.level.lock();
@@ -153,7 +154,7 @@ impl Drop for Ticket {
 pub struct WorkerSeats(Arc<Level>);
 
 impl WorkerSeats {
-    /// `released` bounds the requests that wait for another process without their seat.
+    /// Creates a pool of `seats` seats. `released` limits the requests that have released their seat to wait for another process.
     pub fn new(seats: usize, released: usize) -> Self {
         Self(Level::new(Limits {
             is_exempt: false,
@@ -164,10 +165,11 @@ impl WorkerSeats {
         }))
     }
 
-    /// The running request's seats, and one of these. It holds none while it waits.
+    /// Acquires a worker seat and returns it together with the running request's own seats, which are released during the wait.
     ///
     /// # Errors
-    /// 429 where too many of its flow wait already, or it took too long.
+    ///
+    /// Returns 429 if too many requests of the same flow are already waiting, or the wait times out.
     pub async fn enter(&self) -> Result<Seats, Status> {
         let outer = Seats::current();
         let flow = outer.as_ref().map(Seats::flow).unwrap_or_default();
@@ -175,7 +177,7 @@ impl WorkerSeats {
         Ok(Seats::new(ticket, outer))
     }
 
-    /// How many wait.
+    /// Returns the number of requests that wait for a worker seat.
     pub fn waiting(&self) -> usize {
         self.0.lock().waiting.requests()
     }

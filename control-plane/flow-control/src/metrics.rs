@@ -20,7 +20,7 @@ enum Sample {
     Histogram(Histogram),
 }
 
-/// By their metric, which is written `name: help`.
+/// The series of one scrape, keyed by metric in the form `name: help`.
 #[derive(Default)]
 struct Samples(BTreeMap<&'static str, Vec<Series>>);
 
@@ -157,7 +157,7 @@ impl Samples {
 }
 
 impl FlowControl {
-    /// Adds its metrics to a scrape.
+    /// Writes the flow control metrics to a scrape's page.
     pub fn write_metrics(&self, page: &mut Page) {
         let (mut samples, mut inflight) = (Samples::default(), [0; 2]);
         let levels = self.levels.lock();

@@ -1,7 +1,7 @@
-//! The seats and queues of one priority level: who runs, who waits, and who is next. It reads no clock.
+//! The seats and queues of one priority level: which requests run, which wait, and which is next. It reads no clock.
 //!
-//! Fair queuing: each queue is charged the seat-seconds that its requests used, and the one that would be charged least goes next.
-//! A queue that was idle begins at the level's virtual time, so it can neither save up nor stand behind a backlog.
+//! Fair queuing: each queue is charged the seat-seconds that its requests used, and the queue that would be charged least goes next. A
+//! queue that was idle begins at the level's virtual time, so it neither accumulates credit nor waits behind a backlog.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/util/flowcontrol/fairqueuing/queueset`.
 
@@ -17,12 +17,12 @@ use crate::request::{Flow, Request};
 use crate::shuffle_sharding::deal;
 use crate::stats::{Load, Rejection, RetryAfter, SchemaStats, Utilization};
 
-/// What a queue is charged for a seat until the real time is known.
+/// The execution time that a queue is charged per seat until the request's real duration is known.
 pub(crate) const ESTIMATED_SECONDS: f64 = 0.001;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Queuing {
-    /// Without queues, a request that finds no seat is rejected.
+    /// The number of queues. If it is zero, a request that finds no free seat is rejected.
     pub queues: usize,
     pub hand_size: usize,
     pub length_limit: usize,
@@ -33,9 +33,10 @@ pub(crate) struct Limits {
     pub is_exempt: bool,
     pub seats: usize,
     pub queuing: Queuing,
-    /// Requests that wait for another process: they hold memory. The flows share them as a [`crate::Budget`].
+    /// The maximum number of requests that have released their seats to wait for another process, and still hold memory. The flows share it
+    /// as a [`crate::Budget`].
     pub released: usize,
-    /// Whether those queue for their seats again. Else they go on at once, and later requests wait the longer.
+    /// Whether requests that released their seats queue to get them back. Otherwise they resume at once, and later requests wait longer.
     pub requeues: bool,
 }
 
@@ -50,12 +51,12 @@ pub(crate) enum Phase {
 pub(crate) struct Entry {
     pub request: Request,
     pub phase: Phase,
-    /// None for one that did not have to wait.
+    /// The index of the request's queue, or `None` if it did not have to wait.
     pub queue: Option<usize>,
     pub arrived: Duration,
     pub started: Option<Duration>,
     pub waker: Option<Waker>,
-    /// When it last took its seats.
+    /// The time when the request last acquired its seats.
     seated: Duration,
 }
 
@@ -65,7 +66,7 @@ pub(crate) struct Queue {
     pub waiting_seats: usize,
     pub executing: usize,
     pub executing_seats: usize,
-    /// In seat-seconds of virtual time.
+    /// The service charged to this queue, in seat-seconds of virtual time.
     pub charged: f64,
 }
 
@@ -73,21 +74,21 @@ pub(crate) struct Queue {
 pub(crate) struct QueueSet {
     pub limits: Limits,
     pub entries: Slab<Entry>,
-    /// Only those with requests.
+    /// The queues that currently have requests, by index.
     pub queues: BTreeMap<usize, Queue>,
     pub waiting: Load,
     pub executing: Load,
     pub virtual_time: f64,
     pub schemas: BTreeMap<Arc<str>, SchemaStats>,
     pub utilization: Utilization,
-    /// Since the level was made.
+    /// The current time, measured from the creation of the level.
     pub now: Duration,
     released: Holdings,
     retry_after: RetryAfter,
 }
 
 impl QueueSet {
-    /// Comes before every other call.
+    /// Advances the clock to `now`. It must be called before any other method.
     pub fn advance(&mut self, now: Duration) {
         let (now, Limits { seats, queuing, .. }) = (now.max(self.now), self.limits);
         let waiting = (self.waiting, queuing.queues * queuing.length_limit);
@@ -153,7 +154,7 @@ impl QueueSet {
         }
     }
 
-    /// Never rejects: the request may have had effects.
+    /// Seats or queues a request again after it released its seats. It never rejects, because the request may already have had effects.
     pub fn resume(&mut self, id: usize) {
         if self.entries[id].phase == Phase::Released {
             self.leave_phase(id);
@@ -173,12 +174,12 @@ impl QueueSet {
             && !self.released.allows(flow.hash, 1, self.limits.released)
     }
 
-    /// The `Retry-After` of one more rejection.
+    /// Records a rejection and returns the seconds for its `Retry-After` header.
     pub fn retry_after(&mut self) -> u16 {
         self.retry_after.after_rejection(self.now)
     }
 
-    /// The queue for a request; none where it runs at once.
+    /// Chooses the queue for a request. Returns `None` if the request can run at once.
     fn place(&self, request: &Request) -> Result<Option<usize>, Rejection> {
         if self.is_stalled(request.flow) {
             return Err(Rejection::ConcurrencyLimit);
@@ -197,7 +198,7 @@ impl QueueSet {
         }
     }
 
-    /// A request that is wider than its level runs alone.
+    /// Returns whether a request for `seats` seats can start now. A request that needs more seats than its level has runs alone.
     fn fits(&self, seats: usize) -> bool {
         let taken = self.executing.seats;
         self.limits.is_exempt || taken == 0 || taken + seats <= self.limits.seats
@@ -241,7 +242,8 @@ impl QueueSet {
         }
     }
 
-    /// Narrow requests do not overtake a wide one whose turn it is: it would starve.
+    /// Starts queued requests while seats are free. Narrow requests do not overtake a wide one whose turn it is, which would otherwise
+    /// starve.
     fn dispatch(&mut self) {
         while self.waiting.requests() > 0
             && self.fits(1)

@@ -1,7 +1,7 @@
-//! A request that waits for another process releases its seats meanwhile.
+//! Lets a request release its seats while it waits for another process.
 //!
-//! A webhook that hangs holds every write that it is asked about for as long as its timeout. Those writes would soon have all
-//! seats of their level, and with them stop requests that the webhook has nothing to do with.
+//! A hanging webhook blocks every write that it is called for until its timeout. Those writes would soon hold all seats of their level, and
+//! so block requests that have nothing to do with the webhook.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -15,14 +15,14 @@ tokio::task_local! {
     static SEATS: Seats;
 }
 
-/// Permission to run, until dropped.
+/// The flow control seats of an admitted request. They are freed when this is dropped.
 #[derive(Clone, Debug)]
 pub struct Seats(Arc<Held>);
 
 #[derive(Debug)]
 struct Held {
     ticket: Ticket,
-    /// Those that the request took earlier.
+    /// The seats that the request acquired earlier, at another level.
     outer: Option<Seats>,
 }
 
@@ -39,7 +39,7 @@ impl Seats {
         self.0.ticket.flow
     }
 
-    /// Holds them while `work` runs, which may release them.
+    /// Holds the seats while `work` runs. `work` may release them temporarily.
     pub fn hold<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
         SEATS.scope(self, work)
     }
@@ -78,7 +78,7 @@ mod tests {
     use crate::WorkerSeats;
 
     #[tokio::test]
-    async fn others_run_while_one_waits_outside() {
+    async fn other_requests_run_while_a_request_has_released_its_seats() {
         let pool = WorkerSeats::new(1, 10);
         let seats = pool.enter().await.expect("the only seat");
         assert!(pool.enter().now_or_never().is_none(), "it is taken");

@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 
 use foldhash::quality::RandomState;
 
-/// Who asks for what.
+/// The attributes of a request that flow control classifies by: its user and what it asks for.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RequestDigest<'a> {
     pub user: &'a str,
@@ -34,7 +34,8 @@ pub fn hash(value: impl Hash) -> u64 {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Flow {
     pub hash: u64,
-    /// The number of its callers' workers bounds it, so no queue is too long for it, and no wait.
+    /// Whether the flow's callers are in this process. Their number of workers bounds the flow, so no queue length limit or wait timeout
+    /// applies to it.
     pub is_loopback: bool,
 }
 
@@ -51,7 +52,7 @@ pub(crate) struct Request {
 
 const DETAILS: usize = 10;
 
-/// What `dump_requests` shows, in one allocation.
+/// The details of a request that `dump_requests` shows, packed into one allocation.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Details {
     text: String,

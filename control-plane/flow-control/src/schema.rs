@@ -122,7 +122,7 @@ impl ResourceRule {
 }
 
 impl NonResourceRule {
-    /// A URL matches all below it, with or without `/*`.
+    /// Returns whether the rule matches the request's verb and path. A URL matches every path below it, with or without `/*`.
     fn matches(&self, request: &RequestDigest<'_>) -> bool {
         let is_path = |url: &String| {
             let rest = request.path.strip_prefix(url.trim_end_matches(['*', '/']));

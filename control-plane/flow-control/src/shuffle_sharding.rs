@@ -2,7 +2,8 @@
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/util/shufflesharding`.
 
-/// `hand_size` different numbers below `queues`, in order. Validation keeps the possible hands within 60 bits.
+/// Derives from `hash` a sorted hand of `hand_size` distinct queue indexes below `queues`. Validation keeps the number of possible hands
+/// within 60 bits.
 pub(crate) fn deal(mut hash: u64, queues: usize, hand_size: usize) -> Vec<usize> {
     let mut hand = Vec::new();
     for left in (1..=queues as u64).rev().take(hand_size) {

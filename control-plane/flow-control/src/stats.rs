@@ -1,4 +1,4 @@
-//! What a priority level counts. Plain numbers under the level's lock, so that a request pays for no further one.
+//! The statistics of a priority level. They are plain numbers guarded by the level's lock, so that a request takes no second lock.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ const RETRY_AFTER_LIMIT_SECONDS: u16 = 32;
 #[derive(Clone, Debug)]
 pub(crate) struct Histogram {
     pub bounds: &'static [f64],
-    /// One for each bound and one beyond, not cumulative.
+    /// The non-cumulative count of each bucket: one per bound, and one for values above the last bound.
     pub counts: Vec<u64>,
     pub sum: f64,
 }
@@ -57,15 +57,15 @@ impl Rejection {
     pub const LABELS: [&str; 4] = ["concurrency-limit", "queue-full", "time-out", "cancelled"];
 }
 
-/// The requests of one FlowSchema.
+/// The statistics of the requests of one FlowSchema.
 #[derive(Clone, Debug)]
 pub(crate) struct SchemaStats {
-    /// By [`Rejection`].
+    /// The number of rejected requests, indexed by [`Rejection`].
     pub rejected: [u64; 4],
-    /// Of those that were dispatched.
+    /// The wait durations of the requests that were dispatched.
     pub wait: Histogram,
     pub rejected_wait: Histogram,
-    /// Of regular requests, and of watches.
+    /// The execution durations of regular requests and of watches.
     pub execution: [Histogram; 2],
     pub queue_length: Histogram,
     pub seats: Histogram,
@@ -84,10 +84,10 @@ impl Default for SchemaStats {
     }
 }
 
-/// The requests in one phase.
+/// The number of requests, and of their seats, that are in one phase (waiting or executing).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Load {
-    /// Read-only and mutating.
+    /// The numbers of read-only and of mutating requests.
     pub by_kind: [usize; 2],
     pub seats: usize,
 }
@@ -115,11 +115,11 @@ pub(crate) struct Utilization {
     pub executing: Histogram,
     pub waiting: Histogram,
     pub demand: Histogram,
-    /// The most read-only and mutating requests that executed at once in the last whole second,
+    /// The peak numbers of concurrently executing read-only and mutating requests in the last whole second.
     pub last_second: [usize; 2],
-    /// and in this one.
+    /// The peak numbers of concurrently executing read-only and mutating requests in the current second.
     this_second: [usize; 2],
-    /// The integrals of 1, of the demand and of its square over this period.
+    /// The time integrals of 1, of the seat demand and of its square over the current borrowing period.
     moments: [f64; 3],
     high_watermark: f64,
 }
@@ -140,7 +140,7 @@ impl Default for Utilization {
 }
 
 impl Utilization {
-    /// Records the loads between two times, each with its limit.
+    /// Records the executing and the waiting load between two times, each with its limit.
     pub fn observe(
         &mut self,
         (from, to): (Duration, Duration),
@@ -172,7 +172,7 @@ impl Utilization {
         };
     }
 
-    /// Ends a period.
+    /// Ends the current borrowing period and returns the seat demand during it.
     pub fn take_demand(&mut self) -> Demand {
         let [time, sum, squares] = std::mem::take(&mut self.moments);
         let average = sum / time.max(1.0);
@@ -195,7 +195,7 @@ pub(crate) struct RetryAfter {
 }
 
 impl RetryAfter {
-    /// The seconds for one more rejection.
+    /// Records a rejection and returns the seconds for its `Retry-After` header.
     pub fn after_rejection(&mut self, now: Duration) -> u16 {
         let elapsed = (now - self.since).as_secs();
         if elapsed >= u64::from(self.seconds) {

@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 use crate::budget::Holdings;
 use crate::{RequestDigest, hash, too_many_requests};
 
-/// Watches that one user has at once: a node's agent has some hundreds, a controller some dozens.
+/// The maximum number of concurrent watches per user. A node's agent has some hundreds, a controller some dozens.
 const WATCHES_PER_USER: usize = 10_000;
-/// Logs, commands in containers, forwarded ports and proxied connections that one user has at once.
+/// The maximum number of concurrent log streams, commands in containers, port forwards and proxied connections per user.
 const SESSIONS_PER_USER: usize = 1000;
 
 #[derive(Debug, Default)]
@@ -66,7 +66,7 @@ fn collection(request: &RequestDigest<'_>, namespace: &str) -> u64 {
 }
 
 impl StreamSeat {
-    /// Counts it among the watches that every write to its collection must notify.
+    /// Counts this stream among the watches that every write to its collection must notify.
     pub fn track(&mut self, watch: &RequestDigest<'_>) {
         self.collection.get_or_insert_with(|| {
             let key = collection(watch, watch.namespace);
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_user_has_streams_of_their_own() {
+    fn stream_limit_applies_to_each_user_separately() {
         let streams = Streams::default();
         let seats = (0..SESSIONS_PER_USER).map(|_| streams.enter("a", false).unwrap());
         let seats: Vec<_> = seats.collect();
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_counts_the_watches_of_its_namespace_and_of_all() {
+    fn write_counts_watches_of_its_namespace_and_of_all_namespaces() {
         let streams = Streams::default();
         let pods = |namespace| RequestDigest {
             resource: "pods",

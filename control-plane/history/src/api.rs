@@ -12,10 +12,10 @@ pub(crate) const PATH: &str = "/apis/history.xebec.io/v1";
 pub const CHANGES: &str = "changes";
 pub const UNDOS: &str = "undos";
 
-/// Objects as kubectl takes them.
+/// A selection of objects by type and name, in kubectl's syntax.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ObjectFilter {
-    /// `deploy`, `Deployment`, `deployments.v1.apps`, `deploy,svc` or `all`; empty for every type.
+    /// The resource types, such as `deploy`, `Deployment`, `deployments.v1.apps`, `deploy,svc` or `all`. Empty means every type.
     pub types: String,
     pub name: Option<String>,
 }
@@ -40,10 +40,10 @@ impl Display for ObjectFilter {
     }
 }
 
-/// The parameters of all routes. Each route ignores those of the others.
+/// The query parameters of all history routes. Each route ignores the parameters that it does not use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Query {
-    /// Only changes of one of these objects.
+    /// Selects only changes of one of these objects.
     pub objects: Vec<ObjectFilter>,
     /// Only the changes with these IDs.
     pub changes: Vec<u64>,
@@ -58,9 +58,9 @@ pub struct Query {
     pub dry_run: bool,
     /// An undo reverts every change that passes the filters, and not only the last one of each object.
     pub all: bool,
-    /// An undo replaces what was written since the change.
+    /// Whether an undo overwrites what was written since the change.
     pub overwrite: bool,
-    /// An undo goes on without the objects that conflict or are rejected.
+    /// Whether an undo continues without the objects that conflict or are rejected.
     pub partial: bool,
 }
 
@@ -193,7 +193,7 @@ pub struct Change {
 }
 
 impl Change {
-    /// As kubectl prints it: `deployment.apps/web`.
+    /// Returns the object's name as kubectl prints it, such as `deployment.apps/web`.
     pub fn object(&self) -> String {
         let dot = if self.group.is_empty() { "" } else { "." };
         format!(
@@ -215,7 +215,7 @@ pub struct ChangeList {
     pub items: Vec<Change>,
     /// There are older changes.
     pub more: bool,
-    /// Why the master records nothing now.
+    /// The reason why the master currently records no changes, if it is paused.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub paused: Option<String>,
 }
@@ -235,10 +235,10 @@ pub enum Effect {
     Delete,
     /// A restored object gets its owner references.
     Link,
-    /// The object is already as the undo wants it.
+    /// The object is already in the state that the undo would produce.
     Unchanged,
     Skip,
-    /// The deletion is not over.
+    /// The undo must wait, because the object's deletion has not finished.
     Wait,
     Conflict,
 }
@@ -256,7 +256,7 @@ impl Effect {
 pub struct Step {
     pub effect: Effect,
     pub namespace: String,
-    /// As in [`Change::object`].
+    /// The object's name, in the form of [`Change::object`].
     pub object: String,
     pub note: String,
     /// Why the write failed.
@@ -269,17 +269,17 @@ pub struct Failure {
     pub message: String,
     /// The same write may succeed later.
     pub transient: bool,
-    /// Even a partial undo cannot go on without this object, which is a namespace or a CRD.
+    /// Whether even a partial undo must stop, because the failed object is a namespace or a CRD.
     #[serde(default)]
     pub fatal: bool,
 }
 
-/// The steps of an undo. Without `dryRun` they were run, unless one waits or blocks, and as far as the first that failed.
+/// The steps of an undo. Without `dryRun` they have been run up to the first failure, unless a step waits or blocks the undo.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Plan {
     /// The oldest of the changes that are undone.
     pub change: Change,
-    /// The others, the oldest first.
+    /// The undone changes other than the oldest, in chronological order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub more_changes: Vec<Change>,
     pub steps: Vec<Step>,
@@ -294,7 +294,8 @@ impl Plan {
         [&self.change].into_iter().chain(&self.more_changes)
     }
 
-    /// A namespace or CRD comes first in the plan, and itself waits for the later steps.
+    /// Returns the last step that waits for a deletion. A namespace or CRD comes first in the plan, but its deletion waits for those of the
+    /// later steps.
     pub fn waits_for(&self) -> Option<&Step> {
         self.steps.iter().rfind(|step| step.effect == Effect::Wait)
     }
@@ -305,7 +306,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_query_is_read_as_it_was_written() {
+    fn query_round_trips_through_its_url() {
         let mut query = Query {
             objects: vec![ObjectFilter::parse("deploy/a&b=c+d ü")],
             changes: vec![1, 5],

@@ -11,7 +11,7 @@ use auth::RequestInfo;
 use crate::api::{CHANGES, GROUP, Query};
 use crate::journal::{Entry, SECRETS};
 
-/// Decisions that one request remembers.
+/// The maximum number of authorization decisions that one request caches.
 const DECISIONS_LIMIT: usize = 4096;
 
 pub(crate) fn namespace_uid(host: &dyn Host, name: &str) -> Option<String> {
@@ -23,7 +23,7 @@ pub(crate) fn namespace_uid(host: &dyn Host, name: &str) -> Option<String> {
     )
 }
 
-/// `resource` may have a subresource behind a slash.
+/// Builds the attributes of a request for authorization. `resource` may have a subresource after a slash.
 fn request_info(
     verb: &'static str,
     (group, resource): (&str, &str),
@@ -109,7 +109,8 @@ impl<'a> Caller<'a> {
         Err(Status::forbidden(GROUP, resource, "", why))
     }
 
-    /// The namespace whose RoleBindings count for an entry. For an entry of an earlier namespace of that name, none do.
+    /// Returns the namespace whose RoleBindings authorize access to an entry. It is empty for an entry of an earlier namespace with the
+    /// same name.
     pub fn authority<'e>(&self, entry: &'e Entry) -> &'e str {
         match namespace_uid(self.host, entry.scope()) {
             Some(uid) if uid == entry.namespace_uid => entry.scope(),

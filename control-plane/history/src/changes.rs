@@ -12,7 +12,7 @@ use crate::{Pause, diff};
 
 const DEFAULT_PAGE: usize = 100;
 const LARGEST_PAGE: usize = 2000;
-/// A page ends after the diff with which its objects pass this size.
+/// The limit on the size of the objects that are diffed for one page. The page ends after the diff that exceeds it.
 const DIFFED_BYTES_LIMIT: u64 = 4 << 20;
 
 pub(crate) async fn list(

@@ -8,11 +8,11 @@ use similar::TextDiff;
 
 use crate::states::{States, content};
 
-/// After this time the diff is still right, but no longer the shortest.
+/// The time limit for computing a diff. After it the diff is still correct, but no longer minimal.
 const TIMEOUT: Duration = Duration::from_millis(100);
-/// Tools copy a Secret's data into annotations.
+/// The maps of a Secret whose values are hidden in a diff. Annotations are included because tools copy a Secret's data into them.
 const HIDDEN: [&str; 2] = ["/data", "/metadata/annotations"];
-/// It would repeat every change in one long line.
+/// The path of kubectl's last-applied annotation. A diff leaves it out, because it would repeat every change in one long line.
 const LAST_APPLIED: [&str; 3] = [
     "metadata",
     "annotations",
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_shows_which_keys_changed_and_no_value() {
+    fn secret_diff_shows_changed_keys_but_no_values() {
         let secret = |password| json!({"metadata": {"annotations": {"copy": password}}, "data": {"password": password, "user": "MARK0"}});
         let mut states = States {
             before: secret("MARK1"),

@@ -29,23 +29,23 @@ pub(crate) const CLAIMS: (&str, &str) = ("", "persistentvolumeclaims");
 pub(crate) const VOLUMES: (&str, &str) = ("", "persistentvolumes");
 pub(crate) const CRDS: (&str, &str) = ("apiextensions.k8s.io", "customresourcedefinitions");
 
-/// What an entry counts beside its object. It bounds the number of entries that a trim leaves, and with it the cost of a scan.
-/// Until the next trim, each master can add up to half as many again, if they are of the smallest kind.
+/// The fixed weight of an entry, in addition to the size of its object. It bounds the number of entries that a trim leaves, and so the cost
+/// of a scan. Until the next trim, each master can add up to half as many again, if they are of the smallest kind.
 const ENTRY_BYTES: u64 = 4096;
 const PAGE_ENTRIES: usize = 4000;
-/// Two operations each, within etcd's limit of 128.
+/// The number of entries deleted per transaction. Each takes two operations, which stays within etcd's limit of 128.
 const DELETIONS_PER_TXN: usize = 64;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Entry {
     pub change: Change,
-    /// Makes the keys unique.
+    /// The suffix that makes the entry's keys in the store unique.
     pub suffix: String,
     /// The version in which the object was stored.
     pub api_version: String,
     pub is_custom: bool,
-    /// Tells a namespace from earlier ones of its name.
+    /// The UID of the object's namespace, which distinguishes it from earlier namespaces with the same name.
     pub namespace_uid: String,
     /// The UIDs of a deleted object's owners.
     pub owners: Vec<String>,
@@ -58,7 +58,7 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// Keys in the order of time keep new entries together in the store's files.
+    /// Generates a unique key suffix that sorts by time, which keeps new entries together in the store's files.
     pub fn new_suffix(now: Timestamp) -> String {
         format!(
             "{:014x}{:016x}",
@@ -75,7 +75,7 @@ impl Entry {
         }
     }
 
-    /// What it counts against the journal's limit, in bytes.
+    /// Returns the number of bytes that the entry counts against the journal's size limit.
     pub fn weight(&self) -> u64 {
         ENTRY_BYTES + self.states_bytes
     }
@@ -99,13 +99,13 @@ fn states_key(is_secret: bool, suffix: &str) -> Bytes {
     }
 }
 
-/// What trimming needs of an [`Entry`]. Each trim decodes all entries, so this must stay cheap.
+/// The fields of an [`Entry`] that trimming needs. Each trim decodes all entries, so this must stay cheap.
 pub(crate) struct Summary {
     pub id: u64,
     pub time: Timestamp,
     pub weight: u64,
     is_secret: bool,
-    /// `NAMESPACE/SUFFIX`.
+    /// The entry's path within the journal: `NAMESPACE/SUFFIX`.
     path: Box<str>,
 }
 
@@ -171,7 +171,8 @@ pub(crate) fn rows(entry: &Entry, states: Bytes) -> Vec<(Bytes, Bytes)> {
         .collect()
 }
 
-/// None if the entry has no states, was dropped meanwhile, or cannot be decrypted.
+/// Reads the object's states before and after the change. Returns `None` if the entry has no states, was dropped meanwhile, or cannot be
+/// decrypted.
 pub(crate) async fn states(store: &dyn Store, entry: &Entry) -> Result<Option<States>, Status> {
     match store.get(&entry.states_key()).await {
         Ok((found, _)) => Ok(found.and_then(|found| States::decode(&found.value))),
@@ -187,7 +188,7 @@ pub(crate) async fn states(store: &dyn Store, entry: &Entry) -> Result<Option<St
     }
 }
 
-/// `entries` has the two keys of each.
+/// Deletes journal entries, each given by its two keys.
 pub(crate) async fn delete(store: &dyn Store, entries: Vec<[Bytes; 2]>) -> Result<(), Status> {
     for entries in entries.chunks(DELETIONS_PER_TXN) {
         let keys = entries.as_flattened().iter().cloned();
@@ -211,7 +212,7 @@ pub(crate) struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
-    /// Of the whole journal if `scopes` is empty.
+    /// Starts a scan of the entries in `scopes`, or of the whole journal if `scopes` is empty.
     pub fn new(store: &'a dyn Store, scopes: &[&str]) -> Self {
         let range = |below: &str| KeyRange::prefix(format!("{PREFIX}{CHANGES}{below}").as_bytes());
         let ranges = match scopes {
@@ -295,7 +296,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_summary_agrees_with_its_entry(
+        fn journal_summary_agrees_with_its_entry(
             (group, resource) in select(vec![NAMESPACES, SECRETS, CRDS, ("example.com", "secrets")]),
             namespace in "[a-z-]{0,3}", name in "[a-z-]{1,3}", user in ".*", second in 0..1_i64 << 32, states_bytes in 0..1_u64 << 24,
         ) {

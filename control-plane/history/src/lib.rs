@@ -42,7 +42,7 @@ pub use journal::PREFIX;
 /// How much the journal keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Zero turns the journal off.
+    /// The maximum age of an entry. Zero turns the journal off.
     pub age: Duration,
     pub bytes: u64,
 }
@@ -58,22 +58,22 @@ pub enum Pause {
     LowSpace,
 }
 
-/// What is left of quota and disk.
+/// How much space is left in the store's quota and on its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Space {
     Enough,
-    /// The journal stops growing. The next compaction may be all that it takes.
+    /// Space is low, so the journal stops growing. The next compaction may free enough.
     Scarce,
-    /// The journal shrinks.
+    /// Space is almost exhausted, so the journal shrinks.
     Critical,
 }
 
 /// What the journal needs to know of the master on which it runs.
 pub trait Master: Send + Sync + 'static {
-    /// Asked before each entry, so it must be cheap.
+    /// Returns the reason not to record changes now, if any. It is called before each entry, so it must be cheap.
     fn pause(&self) -> Option<Pause>;
 
-    /// Asked every few seconds, and whenever the journal has grown much.
+    /// Returns how much quota and disk space is left. It is called every few seconds, and whenever the journal has grown much.
     fn space(&self) -> Space;
 
     fn is_leader(&self) -> bool;

@@ -22,13 +22,13 @@ pub(crate) const TOKEN_ACCOUNT: &[&str] = &[
     "annotations",
     "kubernetes.io/service-account.uid",
 ];
-/// Locks from before Leases, as client-go and Patroni renew them in ConfigMaps and Endpoints.
+/// The annotations of leader-election locks that predate Leases, which client-go and Patroni renew in ConfigMaps and Endpoints.
 const LOCK_ANNOTATIONS: [&str; 3] = [
     "control-plane.alpha.kubernetes.io/leader",
     "renewTime",
     "optime",
 ];
-/// These limits keep an entry small, whatever a client sends.
+/// The maximum length of a recorded object's name. Like the other limits here, it keeps an entry small whatever a client sends.
 const NAME_BYTES_LIMIT: usize = 1024;
 const TEXT_CHARS_LIMIT: usize = 256;
 const OWNERS_LIMIT: usize = 32;
@@ -38,7 +38,7 @@ fn group_resource<'a>(write: &Write<'a>) -> (&'a str, &'a str) {
     (&write.kind.group, &write.kind.plural)
 }
 
-/// None if the write is not recorded.
+/// Returns the action that the journal records for a write, or `None` if the write is not recorded.
 pub(crate) fn action(write: &Write<'_>) -> Option<Action> {
     let resource = group_resource(write);
     if matches!(
@@ -118,7 +118,7 @@ fn is_regenerated(resource: (&str, &str), object: &[u8]) -> bool {
     }
 }
 
-/// False for an update that is a status update or the renewal of a lock in all but its name.
+/// Returns whether an update is a real edit, and not in effect a status update or the renewal of a lock.
 fn is_edit(write: &Write<'_>, before: &[u8], after: &[u8]) -> bool {
     // An eviction changes a pod's conditions and the status of its budget.
     if write.info.subresource == "eviction" || write.info.resource != write.kind.plural {
@@ -161,7 +161,7 @@ fn shortened(text: &str) -> String {
     text.chars().take(TEXT_CHARS_LIMIT).collect()
 }
 
-/// None for an object whose name is too long, which only a few kinds accept.
+/// Builds the journal entry for a write. Returns `None` if the object's name is too long, which only a few kinds allow.
 pub(crate) fn entry(
     host: &dyn Host,
     write: &Write<'_>,
@@ -219,7 +219,7 @@ pub(crate) fn entry(
     (entry.change.name.len() <= NAME_BYTES_LIMIT).then_some(entry)
 }
 
-/// What the undo of a deletion must know of other objects.
+/// Adds to `entry` the information about related objects that is needed to undo a deletion.
 fn note_related_objects(host: &dyn Host, entry: &mut Entry, object: &[u8]) {
     let uids = owners(object)
         .map(|owner| text(owner, &["uid"]))

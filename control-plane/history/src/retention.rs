@@ -14,7 +14,7 @@ pub(crate) struct Weighed {
     pub bytes: u64,
 }
 
-/// The sorted IDs of the entries that must go. `namespaces` has the entries of each.
+/// Returns the sorted IDs of the entries to drop to get within `limit`. `namespaces` holds the entries of each namespace.
 pub(crate) fn excess(mut namespaces: Vec<Vec<Weighed>>, limit: u64) -> Vec<u64> {
     let mut largest = BinaryHeap::new();
     for (at, entries) in namespaces.iter_mut().enumerate() {
@@ -53,7 +53,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_limit_holds_and_a_busy_namespace_loses_only_its_own(
+        fn journal_limit_holds_and_a_busy_namespace_loses_only_its_own_entries(
             quiet in vec((1..30_usize, 1..50_u64), 0..60), busy in vec(1..200_u64, 0..200), limit in 0..6000_u64,
         ) {
             let mut namespaces = vec![Vec::new(); 30];

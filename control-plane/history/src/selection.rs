@@ -15,14 +15,14 @@ pub(crate) struct Selection<'a> {
     query: Query,
     /// The types of each of the query's objects.
     types: Vec<Vec<Type>>,
-    /// Empty for all scopes.
+    /// The requested namespace. Empty means all namespaces and the cluster scope.
     namespace: &'a str,
-    /// That of the namespace which has the name now. Entries of its predecessors are left out.
+    /// The UID of the namespace that currently has the requested name. Entries of earlier namespaces with that name are left out.
     namespace_uid: Option<String>,
 }
 
 impl<'a> Selection<'a> {
-    /// Fails for a type that neither the API nor the journal knows.
+    /// Builds the selection for the caller's request. Fails for a type that neither the API nor the journal knows.
     pub async fn of(caller: &mut Caller<'a>) -> Result<Self, Status> {
         let (host, query) = (caller.host, caller.query.clone());
         let kinds = host.kinds();
@@ -55,7 +55,8 @@ impl<'a> Selection<'a> {
         }
     }
 
-    /// The scopes that can hold a match; None for all. As with kubectl, the namespace does not matter for what is outside of all.
+    /// Returns the journal scopes that can hold a match, or `None` for all. As with kubectl, the namespace is ignored for cluster-scoped
+    /// objects.
     fn scopes(&self) -> Option<BTreeSet<&str>> {
         let own = Some(self.namespace).filter(|name| !name.is_empty());
         let mut scopes = BTreeSet::new();
@@ -126,7 +127,7 @@ impl<'a> Selection<'a> {
     }
 }
 
-/// Without this check, a misspelt type would look like an object without changes.
+/// Fails if the requested type is unknown. Without this check, a misspelt type would look like an object without changes.
 async fn require_known(caller: &mut Caller<'_>, one: &Type) -> Result<(), Status> {
     let Type::Unserved(word) = one else {
         return Ok(());

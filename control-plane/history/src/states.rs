@@ -1,7 +1,7 @@
-//! An object before and after a change, as one value. Pure.
+//! Encodes an object's states before and after a change as one value. Pure.
 //!
-//! The value has two big-endian `u32`: the length of the earlier JSON, and that of the end which the later JSON shares with it.
-//! The earlier JSON and the rest of the later one follow. Metadata comes first in an object, so a new label costs no second copy.
+//! The value begins with two big-endian `u32`: the length of the earlier JSON, and the length of the suffix that the later JSON shares with
+//! it. The earlier JSON and the rest of the later one follow. Metadata comes first in an object, so a new label costs no second copy.
 
 use api_machinery::parse_stored;
 use bytes::{Buf, BufMut, Bytes};
@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 
 use crate::api::Action;
 
-/// Shared ends are compared in blocks of this size.
+/// The size of the blocks that are compared to find the common suffix of two states.
 const BLOCK_BYTES: usize = 64;
 /// The metadata that users can change.
 pub(crate) const EDITABLE_METADATA: [&str; 4] =
@@ -17,11 +17,11 @@ pub(crate) const EDITABLE_METADATA: [&str; 4] =
 
 pub(crate) struct States {
     pub before: Value,
-    /// Null after a deletion.
+    /// The object after the change, or null after a deletion.
     pub after: Value,
 }
 
-/// Empty for a creation, which needs no copy to be undone.
+/// Encodes the states before and after a change. The result is empty for a creation, which needs no copy to be undone.
 pub(crate) fn encode(action: Action, before: Option<&[u8]>, after: Option<&[u8]>) -> Bytes {
     let Some(before) = before else {
         return Bytes::new();
@@ -56,7 +56,7 @@ impl States {
     }
 }
 
-/// What users decide about an object: all but its type, its status and the server's metadata.
+/// Returns the part of an object that users control: everything but its type, its status and the metadata that the server sets.
 pub(crate) fn content(object: &Value) -> Value {
     let mut content = Map::new();
     for (key, value) in object.as_object().into_iter().flatten() {
@@ -82,7 +82,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn both_states_are_read_back(old in "[ab]{0,90}", new in "[ab]{0,90}", end in ".{0,200}", cut in 0..400_usize) {
+        fn states_before_and_after_a_change_round_trip(old in "[ab]{0,90}", new in "[ab]{0,90}", end in ".{0,200}", cut in 0..400_usize) {
             let (before, after) = (json!({"a": old, "z": end}), json!({"a": new, "z": end}));
             let value = encode(Action::Update, Some(before.to_string().as_bytes()), Some(after.to_string().as_bytes()));
             let states = States::decode(&value).unwrap();

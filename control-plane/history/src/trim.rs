@@ -13,13 +13,15 @@ use crate::{History, Pause, Space};
 
 const SPACE_INTERVAL: Duration = Duration::from_secs(5);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
-/// Nothing expires for this long after a start or a step of the clock, which may be wrong.
+/// The time after a start or a clock jump during which no entry expires, because the clock may be wrong.
 const CLOCK_DISTRUST: Duration = Duration::from_secs(3600);
-/// A master trims when it has added this fraction of the limit. As much is left of the journal while space is critical.
+/// The divisor of the size limit: a master trims after adding `limit / FRACTION` bytes. The journal also shrinks to that size while space
+/// is critical.
 const FRACTION: u64 = 16;
 
 impl History {
-    /// `bytes` is what the store keeps of a change. Its weight can be several times as much, and would cause as many more trims.
+    /// Counts a recorded change towards the next trim. `bytes` is its size in the store; its weight can be several times larger, and would
+    /// cause that many more trims.
     pub(crate) fn count_added(&self, bytes: u64) {
         let (before, step) = (self.added.fetch_add(bytes, Ordering::Relaxed), self.step());
         if before / step < (before + bytes) / step {
@@ -44,7 +46,8 @@ impl History {
         self.added.load(Ordering::Relaxed) >= self.step()
     }
 
-    /// Runs until it is dropped; the API server must have started. `space` fails while the journal pauses for lack of space.
+    /// Keeps the journal within its limits until the future is dropped. The API server must have started. The `space` check fails while the
+    /// journal is paused for lack of space.
     pub async fn maintain(&self, space: &Check) {
         let is_off = self.limits.age.is_zero();
         let expiry_interval = if is_off {
@@ -102,7 +105,7 @@ impl History {
     }
 }
 
-/// The entries of one namespace must be adjacent.
+/// Returns the keys of the entries that exceed the size `limit` or are older than `oldest`. The entries of one namespace must be adjacent.
 fn keys_to_delete(entries: &[Summary], limit: u64, oldest: Option<Timestamp>) -> Vec<[Bytes; 2]> {
     let is_expired = |entry: &Summary| oldest.is_some_and(|oldest| entry.time < oldest);
     let weigh = |namespace: &[Summary]| {

@@ -8,7 +8,7 @@ use api_machinery::Kind;
 
 use crate::journal::Entry;
 
-/// One word of a list such as `deploy,ing`.
+/// A resource type: one item of a list such as `deploy,ing`.
 pub(crate) enum Type {
     /// One served kind, or those of a category.
     Served(Vec<Arc<Kind>>),
@@ -16,7 +16,7 @@ pub(crate) enum Type {
     Unserved(String),
 }
 
-/// How well the end of `NAME[.VERSION][.GROUP]` fits a kind. The lowest value fits best.
+/// Ranks how well the suffix of `NAME[.VERSION][.GROUP]` matches a kind's group and versions. The lowest value is the best match.
 fn group_rank(suffix: &str, group: &str, serves: impl Fn(&str) -> bool) -> Option<usize> {
     let versioned = suffix.split_once('.');
     [
@@ -29,7 +29,7 @@ fn group_rank(suffix: &str, group: &str, serves: impl Fn(&str) -> bool) -> Optio
 }
 
 impl Type {
-    /// Among kinds that fit equally well, the first of `kinds` is meant.
+    /// Resolves a type name to the kinds that it means. Among kinds that match equally well, the first in `kinds` wins.
     pub fn resolve(word: &str, kinds: &[Arc<Kind>]) -> Self {
         let (name, suffix) = word.split_once('.').unwrap_or((word, ""));
         let stored = || kinds.iter().filter(|kind| kind.is_stored());

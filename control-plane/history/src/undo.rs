@@ -29,17 +29,18 @@ use reactions::ScaleDown;
 use request::Request;
 use targets::{Cause, Goal, Target};
 
-/// Objects that are handled at the same time, so that the store can sync them together.
+/// The number of objects that an undo handles concurrently, so that the store can sync their writes together.
 const CONCURRENT: usize = 16;
-/// How often a step is decided again because a controller wrote first.
+/// The number of times that a step is retried after a conflict with a controller's write.
 const CONFLICT_RETRIES: usize = 5;
 /// The garbage collector counts as done when it has deleted nothing of a cascade for this long.
 const SETTLING: SignedDuration = SignedDuration::from_secs(1);
-/// Admission's rejections have no reasons of their own, as in Kubernetes, so only their texts tell these two from others.
+/// The text that identifies a rejection by a quota. As in Kubernetes, admission errors have no reasons of their own, so this constant and
+/// the next are matched against the message.
 const EXCEEDED_QUOTA: &str = "exceeded quota";
 const MISSING_ACCOUNT: &str = "error looking up service account";
 
-/// One request.
+/// The state of one undo request.
 struct Undo<'a> {
     caller: &'a Caller<'a>,
     objects: Objects<'a>,
@@ -61,7 +62,7 @@ pub(crate) async fn run(caller: &mut Caller<'_>, pause: Option<Pause>) -> Result
     Ok(plan)
 }
 
-/// The entries that can follow from `changes`, or belong to their objects; sorted.
+/// Returns, sorted, the entries that may be consequences of `changes` or that belong to the same objects.
 async fn related(caller: &Caller<'_>, changes: &[Entry]) -> Result<Vec<Entry>, Status> {
     let changes = || changes.iter().map(|entry| &entry.change);
     let uids = HashSet::<_>::from_iter(changes().map(|change| &change.uid));
@@ -84,7 +85,7 @@ async fn related(caller: &Caller<'_>, changes: &[Entry]) -> Result<Vec<Entry>, S
     .await
 }
 
-/// Runs the futures some at a time, and keeps their order.
+/// Runs the futures with limited concurrency and returns their outputs in order.
 async fn concurrently<F: Future>(all: Vec<F>) -> Vec<F::Output> {
     stream::iter(all).buffered(CONCURRENT).collect().await
 }
@@ -235,7 +236,8 @@ impl<'a> Undo<'a> {
         false
     }
 
-    /// The newer objects that stay, such as a claim, may depend on those that would be replaced, such as its password.
+    /// Skips all writes in a namespace that has both a conflict and replaced objects. A newer object that stays, such as a claim, may
+    /// depend on one that would be replaced, such as its password.
     fn leave_out_mixed_namespaces(&self, steps: &mut [Step]) {
         let mut mixed = targets::namespaces_with_replacements(self.targets());
         let conflicts = steps.iter().filter(|step| step.effect == Effect::Conflict);
@@ -257,7 +259,8 @@ impl<'a> Undo<'a> {
         })
     }
 
-    /// A stage runs only after those before it: a StatefulSet without its claims would get empty ones.
+    /// Runs the steps stage by stage. A stage runs only if the earlier ones succeeded, because a StatefulSet without its claims would get
+    /// empty ones.
     async fn apply(&self, steps: &mut [Step]) {
         let mut rest = steps.iter_mut();
         for stage in &self.stages {
@@ -281,7 +284,7 @@ impl<'a> Undo<'a> {
         concurrently(links).await;
     }
 
-    /// Returns whether later stages may run.
+    /// Runs one step and records its outcome. Returns whether later stages may run.
     async fn apply_step(&self, target: &Target, step: &mut Step) -> bool {
         let mut outcome = self.write(target).await;
         for _ in 0..CONFLICT_RETRIES {
@@ -304,7 +307,8 @@ impl<'a> Undo<'a> {
         is_partial && !transient && !fatal
     }
 
-    /// Decides again, because the plan holds no objects and earlier stages have changed the cluster.
+    /// Performs the write for a target. The decision is made again, because the plan holds no objects and earlier stages have changed the
+    /// cluster.
     async fn write(&self, target: &Target) -> Result<(), Status> {
         let decision = self.decide(target).await?;
         decision

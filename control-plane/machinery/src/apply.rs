@@ -39,7 +39,7 @@ use updater::{ConflictPolicy, Updater};
 
 /// The manager of the fields that an object had before it was first applied.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
-/// The manager of what kubectl applied by itself; kubectl takes these fields over when it moves to the server's apply.
+/// The field manager of kubectl's client-side apply. kubectl takes its fields over when it moves to server-side apply.
 const CLIENT_SIDE_APPLY: &str = "kubectl-client-side-apply";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// All annotations together may have this many bytes.
@@ -51,10 +51,10 @@ pub trait ObjectType: Copy {
 
     fn root(self) -> Self::TypeRef;
 
-    /// Brings an object into the form of stored ones; `false` if it does not fit.
+    /// Normalizes an object into the form in which it would be stored. Returns `false` if it does not fit the type.
     fn complete(self, object: &mut Value) -> bool;
 
-    /// The object that a create starts from: nobody owns its fields.
+    /// Returns the empty object that a create is compared with. No manager owns its fields.
     fn empty(self) -> Value;
 }
 
@@ -77,23 +77,23 @@ impl ObjectType for TypeId {
     }
 }
 
-/// Who writes what, and when.
+/// The context of one write for field ownership: the manager, the object's type and the time.
 #[derive(Clone, Copy)]
 pub struct FieldManager<'a, T> {
     /// The object's type in the version of the request.
     pub object_type: T,
     /// The request's `apiVersion`.
     pub api_version: &'a str,
-    /// `fieldManager`, or the first part of the user agent for writes that need not name one.
+    /// The manager's name: `fieldManager`, or the first part of the user agent for writes that need not name one.
     pub manager: &'a str,
-    /// Empty for the object itself.
+    /// The subresource that is written, or empty for the object itself.
     pub subresource: &'a str,
-    /// Fields that this resource never changes, as a `status` subresource does not change `spec`: they are not owned
-    /// through it.
+    /// The fields that a write to this resource never changes, such as `spec` for a `status` subresource. The write does not come to own
+    /// them.
     pub reset: &'a FieldSet,
-    /// RFC 3339 in whole seconds, UTC.
+    /// The time of the write, in RFC 3339 with whole seconds, in UTC.
     pub now: &'a str,
-    /// `None` where all versions have the same fields.
+    /// The kind's other API versions, or `None` if all versions have the same fields.
     pub versions: Option<&'a dyn Versions<T>>,
 }
 
@@ -102,7 +102,7 @@ pub struct FieldManager<'a, T> {
 pub struct Conflict {
     /// The owner as messages name it: `"kubectl" using apps/v1`.
     pub manager: String,
-    /// `.spec.replicas`.
+    /// The path of the field, such as `.spec.replicas`.
     pub path: String,
 }
 
@@ -112,10 +112,10 @@ pub enum ApplyError {
     /// 409 Conflict with this message; one cause of type `FieldManagerConflict` per conflict.
     #[error("{}", conflict_message(.0))]
     Conflicts(Vec<Conflict>),
-    /// 400 BadRequest.
+    /// The request is invalid (400 BadRequest).
     #[error("{0}")]
     BadRequest(String),
-    /// 500: upstream does not classify these.
+    /// An error that upstream does not classify (500).
     #[error("{0}")]
     Internal(String),
 }
@@ -217,11 +217,12 @@ pub fn apply<T: ObjectType>(
     Ok(new)
 }
 
-/// An object with everything that a configuration states, in the type's own way for each list and map. Nobody comes to own the
-/// fields: admission policies write like this.
+/// Merges a configuration into `live`, following the type's merge strategy for each list and map, without recording field ownership.
+/// Admission policies write this way.
 ///
 /// # Errors
-/// A configuration that does not fit the type, or that states a part of what can only be set as a whole.
+///
+/// Fails if the configuration does not fit the type, or sets a part of an atomic value.
 pub fn merge_configuration(
     object_type: impl ObjectType,
     live: &Value,
@@ -264,8 +265,8 @@ fn try_apply(
     Ok((new, managers))
 }
 
-/// kubectl moves from client-side to server-side apply without conflicts: it owns what its annotation says and nobody
-/// changed since.
+/// Retries a conflicting apply so that kubectl can move from client-side to server-side apply. It may take the fields that its last-applied
+/// annotation lists and that nobody has changed since.
 fn allow_last_applied(
     writer: &FieldManager<'_, impl ObjectType>,
     live: &Value,
@@ -282,10 +283,10 @@ fn allow_last_applied(
     }
 }
 
-/// Who owned what before anybody asked.
+/// Returns the initial field owners of an object that has no `managedFields` yet.
 ///
-/// What kubectl applied is known by its annotation. The rest of such an object is then nobody's: the server or a
-/// controller set it (a job's selector, a pod's token volume), and it must outlive an apply that takes all over.
+/// If it has kubectl's last-applied annotation, kubectl owns the fields listed there and nobody owns the rest. The server or a controller
+/// set those (a job's selector, a pod's token volume), and they must survive an apply that takes over all fields.
 fn first_owners(
     writer: &FieldManager<'_, impl ObjectType>,
     live: &Value,
@@ -309,7 +310,7 @@ fn first_owners(
     Ok(managers)
 }
 
-/// What client-side apply says it applied, where it fits the request's version.
+/// Returns the configuration in kubectl's last-applied annotation, if it fits the request's version.
 fn last_applied(writer: &FieldManager<'_, impl ObjectType>, live: &Value) -> Option<Value> {
     let text = live
         .pointer("/metadata/annotations")?
@@ -339,7 +340,7 @@ fn last_applied_fields(
     )
 }
 
-/// Keeps client-side apply's annotation in step, where the object has it.
+/// Updates kubectl's last-applied annotation to `config`, if the object has that annotation.
 fn sync_last_applied(new: &mut Value, config: &Value) {
     let Some(Value::Object(annotations)) = new.pointer_mut("/metadata/annotations") else {
         return;

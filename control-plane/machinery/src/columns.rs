@@ -1,6 +1,6 @@
-//! Which columns a kind is shown in: one row per kind, one file per family.
+//! The table columns that each kind is printed with: one entry per kind, one file per family of kinds.
 //!
-//! Kinds without a row show name and creation time, as upstream's do.
+//! Kinds without an entry show name and creation time, as they do upstream.
 //!
 //! Upstream: `pkg/printers/internalversion`.
 
@@ -27,9 +27,9 @@ use crate::time::Timestamp;
 #[derive(Debug)]
 pub struct ColumnSet {
     pub columns: &'static [Column],
-    /// The cells of an object in its stored form, one per column, at an instant.
+    /// Computes the cells of an object in its stored form, one per column, at the given time.
     pub cells: fn(&Value, Timestamp) -> Vec<Value>,
-    /// What a row says about its object as a whole, such as that a pod has completed.
+    /// Computes the conditions of an object's table row, such as that a pod has completed.
     pub conditions: fn(&Value) -> Vec<Value>,
 }
 

@@ -119,7 +119,7 @@ fn resources_of(kind: &Kind) -> Vec<ApiResource> {
     resources
 }
 
-/// In the order in which discovery lists them.
+/// Returns a kind's subresources in the order in which discovery lists them.
 fn subresources_of(kind: &Kind) -> Vec<&Subresource> {
     let mut subresources: Vec<&Subresource> = kind.subresources.iter().collect();
     if !kind.is_custom() {
@@ -128,7 +128,7 @@ fn subresources_of(kind: &Kind) -> Vec<&Subresource> {
     subresources
 }
 
-/// Custom resources list their verbs in an order of their own.
+/// Returns a kind's verbs in the order in which discovery lists them, which differs for custom resources.
 fn verbs_of(kind: &Kind) -> Vec<&'static str> {
     const CUSTOM: [Verb; 8] = [
         Verb::Delete,
@@ -155,7 +155,7 @@ fn strings(texts: &[crate::kind::Text]) -> Vec<String> {
     texts.iter().map(ToString::to_string).collect()
 }
 
-/// `APIVersions`.
+/// The `APIVersions` discovery document, served at `/api`.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ApiVersions {
@@ -173,7 +173,7 @@ struct ServerAddress {
     server_address: String,
 }
 
-/// `APIGroupList`.
+/// The `APIGroupList` discovery document, served at `/apis`.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ApiGroupList {
@@ -182,7 +182,7 @@ pub struct ApiGroupList {
     groups: Vec<ApiGroup>,
 }
 
-/// `APIGroup`.
+/// The `APIGroup` discovery document, served at `/apis/GROUP`.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ApiGroup {
@@ -202,7 +202,7 @@ struct GroupVersion {
     version: String,
 }
 
-/// `APIResourceList`.
+/// The `APIResourceList` discovery document of one group and version.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ApiResourceList {

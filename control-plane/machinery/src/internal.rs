@@ -1,13 +1,13 @@
-//! Values as upstream's messages show them: in the Go types that an API server keeps for itself.
+//! Formats values as upstream's error messages show them: as the API server's internal Go types.
 //!
-//! Those types differ from the published ones in the names, order and nesting of fields, and they show `null` for what is
-//! unset. The table of them is data (`scripts/generate-internal-types.py`); it is read when the first such message is made,
-//! and nothing here costs a write that is accepted. Knows no kinds and no rules.
+//! Those types differ from the published ones in the names, order and nesting of fields, and they show `null` for unset fields. They are
+//! described by a generated table (`scripts/generate-internal-types.py`), which is read when the first such message is made, so an accepted
+//! write pays nothing. This module knows no kinds and no validation rules.
 //!
-//! The table has a line for each struct: its name (`core.Toleration`), then its fields in order, each `Name:json_path:type` and
-//! perhaps `:flags`. An empty path is the name itself; `a.b` is deeper, `^a` in the object that holds this one, `.` is this
-//! very value, and `-` is nowhere. Types: `s` string, `t` bool, `n` number, `q` Quantity, `x` IntOrString, `T` and `M` times,
-//! `b` bytes, `a` anything, `*` pointer to, `[]` list of, `{}` map of, or a struct's name. Flags: `e` omitempty, `z` omitzero.
+//! The table has a line for each struct: its name (`core.Toleration`), then its fields in order, each `Name:json_path:type` and optionally
+//! `:flags`. An empty path means the name itself, `a.b` is nested, `^a` is in the parent object, `.` is the value itself, and `-` has no
+//! published field. Types: `s` string, `t` bool, `n` number, `q` Quantity, `x` IntOrString, `T` and `M` times, `b` bytes, `a` anything, `*`
+//! pointer to, `[]` list of, `{}` map of, or a struct's name. Flags: `e` omitempty, `z` omitzero.
 //!
 //! Upstream: `pkg/apis`.
 
@@ -35,14 +35,14 @@ struct Field {
 
 type Table = HashMap<&'static str, Vec<Field>>;
 
-/// A published value as upstream shows it, for the value of a `FieldError`. `go_type` is upstream's type with its package:
-/// `core.Toleration`, `[]core.NodeSelectorTerm`, `*core.SecurityContext`. Without a star, an unset struct has every field.
+/// Converts a published value to upstream's internal form, for the value of a `FieldError`. `go_type` is upstream's type with its package:
+/// `core.Toleration`, `[]core.NodeSelectorTerm`, `*core.SecurityContext`. An unset struct that is not a pointer shows every field.
 pub fn as_internal<'v>(go_type: &str, value: impl Into<Option<&'v Value>>) -> Value {
     debug_assert!(is_internal_type(go_type), "no type {go_type}");
     print(go_type, value.into(), None)
 }
 
-/// What changed between two values of a type, as upstream ends the message of a rejected update.
+/// Returns the diff of two values of an internal type, which upstream appends to the message of a rejected update.
 pub fn internal_diff<'v>(
     go_type: &str,
     old: impl Into<Option<&'v Value>>,
@@ -94,7 +94,7 @@ fn field(word: &'static str) -> Field {
     }
 }
 
-/// `holder` is the published object that has the value.
+/// Converts a published value to the internal type `go_type`. `holder` is the published object that contains the value.
 fn print(go_type: &str, value: Option<&Value>, holder: Option<&Value>) -> Value {
     let value = value.filter(|value| !value.is_null());
     if let Some(target) = go_type.strip_prefix('*') {
@@ -158,7 +158,7 @@ impl Field {
         }
     }
 
-    /// Whether a value that may be one thing or another is what this field holds.
+    /// Returns whether the JSON type of a union value matches this field's Go type.
     fn fits(&self, value: &Value) -> bool {
         match self.go_type.trim_start_matches('*') {
             list if list.starts_with("[]") => value.is_array(),
@@ -180,7 +180,7 @@ impl Field {
     }
 }
 
-/// JSON with a space for each level, as Go indents it.
+/// Formats JSON with one space of indentation per level, as Go does.
 fn indented(value: &Value) -> String {
     let mut out = Vec::new();
     let mut writer = Serializer::with_formatter(&mut out, PrettyFormatter::with_indent(b" "));
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_diff_has_the_lines_around_a_change() {
+    fn internal_diff_shows_context_lines_around_a_change() {
         let source = |server: &str| json!({"nfs": {"server": server, "path": "/export"}});
         let diff = internal_diff(
             "core.PersistentVolumeSource",
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn every_type_in_the_table_is_known() {
+    fn every_type_in_the_internal_types_table_is_defined() {
         for (name, fields) in table() {
             for field in fields {
                 assert!(is_internal_type(field.go_type), "{name}.{}", field.name);

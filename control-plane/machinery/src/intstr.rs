@@ -4,14 +4,14 @@
 
 use serde_json::Value;
 
-/// A field that holds either.
+/// A field value that is either an integer or a string.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum IntOrString {
     Int(i32),
     Text(String),
 }
 
-/// A text was to be a percentage and is none.
+/// The error for a string that should be a percentage but is not.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IntOrStringError {
     #[error("invalid value for IntOrString: invalid type: string is not a percentage")]
@@ -21,7 +21,7 @@ pub enum IntOrStringError {
 }
 
 impl IntOrString {
-    /// From the JSON of a field; `None` for anything that is neither a 32-bit number nor a text.
+    /// Converts a JSON value. Returns `None` if it is neither a 32-bit integer nor a string.
     pub fn from_value(value: &Value) -> Option<IntOrString> {
         match value {
             Value::Number(number) => Some(IntOrString::Int(number.as_i64()?.try_into().ok()?)),
@@ -30,10 +30,11 @@ impl IntOrString {
         }
     }
 
-    /// The number, or the percentage taken of `total`, rounded as asked.
+    /// Returns the integer, or the percentage of `total`, rounded up or down.
     ///
     /// # Errors
-    /// When the text is no percentage.
+    ///
+    /// Fails if the string is not a percentage.
     pub fn scaled(&self, total: i32, round_up: bool) -> Result<i32, IntOrStringError> {
         let text = match self {
             IntOrString::Int(value) => return Ok(*value),
@@ -67,7 +68,7 @@ impl IntOrString {
     }
 }
 
-/// As it is shown to humans: `3`, `25%`, `http`.
+/// Formats the value for humans: `3`, `25%`, `http`.
 impl std::fmt::Display for IntOrString {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {

@@ -14,13 +14,13 @@ use std::borrow::Cow;
 pub use table::{KindConflict, KindTable, version_priority};
 pub use verbs::{Verb, Verbs};
 
-/// Text of a row: static for built-in kinds, owned for those added at run time.
+/// A string in a kind's description: static for built-in kinds, owned for kinds added at run time.
 pub type Text = Cow<'static, str>;
 
-/// Where every object is in the store.
+/// The prefix of every object's key in the store.
 pub const STORAGE_ROOT: &str = "/registry";
 
-/// One row of the table of kinds.
+/// The description of one API kind: its names, versions, storage and verbs. It is one row of the table of kinds.
 #[derive(Debug, Clone)]
 pub struct Kind {
     /// API group; empty for the core group.
@@ -35,7 +35,7 @@ pub struct Kind {
     pub namespaced: bool,
     /// Served versions that this row describes, the preferred one first.
     pub versions: Vec<Text>,
-    /// Group and version in which objects are stored; the group differs for the second name of a shared storage.
+    /// The group in which objects are stored. It differs from `group` if the kind shares its storage with a kind of another group.
     pub storage_group: Text,
     pub storage_version: Text,
     /// The version that discovery's storage hash is made of, where upstream's differs from `storage_version`.
@@ -44,13 +44,13 @@ pub struct Kind {
     pub subresources: Vec<Subresource>,
     /// Key prefix without a slash at its end (`/registry/pods`); `None` for kinds that are not stored.
     pub storage_prefix: Option<Text>,
-    /// Whether `metadata.generation` counts changes of what is desired.
+    /// Whether `metadata.generation` counts changes to the desired state.
     pub generation: bool,
-    /// Field selectors beside `metadata.name` and `metadata.namespace`.
+    /// The fields that field selectors support in addition to `metadata.name` and `metadata.namespace`.
     pub selectable_fields: Vec<SelectableField>,
     /// The error text for an unsupported field selector.
     pub field_selector_errors: FieldSelectorErrors,
-    /// For a custom resource what distinguishes the states of its CRD; none for built-in kinds.
+    /// For a custom resource, a value that identifies the current state of its CRD. `None` for built-in kinds.
     pub definition: Option<Text>,
 }
 
@@ -71,25 +71,25 @@ pub struct Subresource {
 pub struct SelectableField {
     /// The name in the field selector.
     pub label: Text,
-    /// Paths in the stored form (dots between names); the first that is set and not empty counts.
+    /// The dotted paths of the field in the stored form. The first that is set and not empty is used.
     pub paths: Vec<Text>,
     /// The field's value where no path is set.
     pub absent: Text,
 }
 
-/// Upstream words the rejection of a field selector in three ways.
+/// Which of upstream's three error messages rejects an unsupported field selector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FieldSelectorErrors {
-    /// Kinds without own fields.
+    /// The message for kinds that can be selected only by metadata fields.
     OnlyMetadata,
-    /// Kinds with own fields.
+    /// The message for kinds that have selectable fields of their own.
     NotSupported,
-    /// `Job`, which names itself.
+    /// The message that also names the kind, as upstream's does for `Job`.
     NotSupportedForKind,
 }
 
 impl Kind {
-    /// Whether `version` of the API shows this kind.
+    /// Returns whether this kind is served in `version`.
     pub fn serves(&self, version: &str) -> bool {
         self.versions.iter().any(|v| v == version)
     }
@@ -99,12 +99,13 @@ impl Kind {
         self.subresources.iter().find(|s| s.name == name)
     }
 
-    /// Whether status is written apart from the rest.
+    /// Returns whether the kind has a `status` subresource.
     pub fn has_status(&self) -> bool {
         self.subresource("status").is_some()
     }
 
-    /// Whether a CustomResourceDefinition defines it: discovery and ownership of fields follow other conventions then.
+    /// Returns whether a CustomResourceDefinition defines this kind. Discovery and field ownership follow different conventions for such
+    /// kinds.
     pub fn is_custom(&self) -> bool {
         self.definition.is_some()
     }
@@ -158,10 +159,11 @@ impl Kind {
         }
     }
 
-    /// The selectable field called `label`, `metadata.*` included.
+    /// Looks up the selectable field called `label`, including the `metadata.*` fields.
     ///
     /// # Errors
-    /// Upstream's message when the kind cannot be filtered by it; the caller responds with 400.
+    ///
+    /// Returns upstream's message if the kind cannot be filtered by this field. The caller responds with 400.
     pub fn selectable_field(&self, label: &str) -> Result<FieldRef<'_>, String> {
         match label {
             "metadata.name" => return Ok(FieldRef::Name),
@@ -188,7 +190,7 @@ impl Kind {
     }
 }
 
-/// What a field selector's label stands for.
+/// The field that a label in a field selector refers to.
 #[derive(Debug, Clone, Copy)]
 pub enum FieldRef<'a> {
     Name,
@@ -210,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_upstreams() {
+    fn storage_keys_match_upstream() {
         let table = KindTable::builtin();
         for (group, kind, namespace, name, expected) in [
             ("", "Pod", "default", "web", "/registry/pods/default/web"),

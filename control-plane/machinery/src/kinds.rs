@@ -1,7 +1,7 @@
 //! The built-in rows of the table of kinds: one file per family of groups, one row per kind.
 //!
-//! Only what is stable in Kubernetes 1.36 is served; beta and alpha versions are off by default upstream too. `metrics.k8s.io` is
-//! there besides, which clusters otherwise have from metrics-server.
+//! Only what is stable in Kubernetes 1.36 is served; beta and alpha versions are off by default upstream too. `metrics.k8s.io`, which other
+//! clusters get from metrics-server, is also included.
 //!
 //! Upstream: `pkg/registry`.
 
@@ -18,7 +18,7 @@ mod storage;
 
 use crate::kind::Kind;
 
-/// Every built-in row.
+/// Returns all built-in kinds.
 pub(crate) fn all() -> Vec<Kind> {
     [
         core::kinds(),

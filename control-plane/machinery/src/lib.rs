@@ -1,7 +1,8 @@
-//! api-machinery: what Kubernetes' API is made of, as pure data and functions.
+//! api-machinery: the building blocks of the Kubernetes API, as pure data and functions.
 //!
-//! Kinds, discovery, errors, selectors, quantities, names, tables, schemas. Nothing here does I/O or reads a clock, and only
-//! [`new_uid`] draws a random number: all else that changes is handed in. Must not know the store, HTTP libraries or who calls.
+//! It has kinds, discovery, errors, selectors, quantities, names, tables and schemas. Nothing here does I/O or reads a clock, and only
+//! [`new_uid`] draws a random number: every other changing input is passed in. It must not depend on the store, HTTP libraries or its
+//! callers.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery`.
 

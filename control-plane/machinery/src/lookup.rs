@@ -1,8 +1,9 @@
-//! Looking into JSON values without hashing: most maps of an object are small, and two forms of it have the same order.
+//! Lookups and comparisons of JSON values without hashing. Most maps of an object are small, and two copies of an object have their keys in
+//! the same order.
 
 use serde_json::{Map, Value};
 
-/// Up to this many names cost less to compare than one to hash.
+/// The map size up to which comparing every key is cheaper than hashing one.
 const FEW: usize = 16;
 
 /// The member of that name.
@@ -16,7 +17,7 @@ pub fn member<'v>(map: &'v Map<String, Value>, name: &str) -> Option<&'v Value> 
     }
 }
 
-/// The same, to change it.
+/// Returns a mutable reference to the map's member called `name`.
 pub fn member_mut<'v>(map: &'v mut Map<String, Value>, name: &str) -> Option<&'v mut Value> {
     match map.len() {
         ..=FEW => map
@@ -56,7 +57,7 @@ pub fn same(one: &Value, other: &Value) -> bool {
     }
 }
 
-/// As [`same`], for values that may be absent, or be one and the same.
+/// Compares two optional values like [`same`], with a shortcut if both references point to the same value.
 pub fn same_option(one: Option<&Value>, other: Option<&Value>) -> bool {
     match (one, other) {
         (Some(one), Some(other)) => std::ptr::eq(one, other) || same(one, other),

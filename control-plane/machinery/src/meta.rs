@@ -18,10 +18,11 @@ pub use validation::{
     validate_meta_update,
 };
 
-/// Reads a resourceVersion.
+/// Parses a resourceVersion.
 ///
 /// # Errors
-/// Upstream's error about the field `resourceVersion`.
+///
+/// Returns upstream's field error for `resourceVersion` if the text is not a valid number.
 pub fn parse_resource_version(text: &str) -> Result<u64, Box<FieldError>> {
     text.parse().map_err(|_| {
         let too_large = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());

@@ -49,7 +49,7 @@ fn is_lower_alphanumeric(byte: u8) -> bool {
     byte.is_ascii_lowercase() || byte.is_ascii_digit()
 }
 
-/// `[ends]([ends or inner]*[ends])?`
+/// Returns whether `value` matches the pattern `[ends]([ends or inner]*[ends])?`.
 fn matches(value: &str, ends: impl Fn(u8) -> bool, inner: &[u8]) -> bool {
     let bytes = value.as_bytes();
     let (Some(first), Some(last)) = (bytes.first(), bytes.last()) else {
@@ -66,7 +66,7 @@ fn is_subdomain(value: &str) -> bool {
     value.split('.').all(is_label)
 }
 
-/// A label of DNS (RFC 1123): namespaces, container names, ports of services.
+/// Validates an RFC 1123 DNS label, as used for namespaces, container names and the ports of Services.
 pub fn dns_label_errors(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if value.len() > MAX_LABEL_LENGTH {
@@ -103,12 +103,12 @@ fn subdomain_errors(value: &str, too_long: fn(usize) -> String) -> Vec<String> {
     errors
 }
 
-/// A subdomain of DNS (RFC 1123): the names of most objects.
+/// Validates an RFC 1123 DNS subdomain, as used for the names of most objects.
 pub fn dns_subdomain_errors(value: &str) -> Vec<String> {
     subdomain_errors(value, too_many_characters)
 }
 
-/// A subdomain of DNS whose labels may also hold `_`, as those of services do (`_http._tcp.example.com`).
+/// Validates a DNS subdomain whose labels may also contain `_`, as those of service records do (`_http._tcp.example.com`).
 pub fn underscored_subdomain_errors(value: &str) -> Vec<String> {
     const LABEL: &str = "_?[a-z0-9]([-_a-z0-9]*[a-z0-9])?";
     let mut errors = Vec::new();
@@ -130,7 +130,7 @@ pub fn underscored_subdomain_errors(value: &str) -> Vec<String> {
     errors
 }
 
-/// A label of DNS (RFC 1035), which begins with a letter.
+/// Validates an RFC 1035 DNS label, which must begin with a letter.
 pub fn dns_1035_label_errors(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if value.len() > MAX_LABEL_LENGTH {
@@ -147,7 +147,7 @@ pub fn dns_1035_label_errors(value: &str) -> Vec<String> {
     errors
 }
 
-/// A DNS subdomain whose first label is `*`.
+/// Validates a DNS subdomain whose first label is `*`.
 pub fn wildcard_subdomain_errors(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if value.len() > MAX_SUBDOMAIN_LENGTH {
@@ -164,7 +164,8 @@ pub fn wildcard_subdomain_errors(value: &str) -> Vec<String> {
     errors
 }
 
-/// A name with an optional DNS subdomain and a slash before it: keys of labels and annotations, finalizers, resources.
+/// Validates a name with an optional prefix of a DNS subdomain and a slash, as used for label and annotation keys, finalizers and
+/// resources.
 pub fn qualified_name_errors(value: &str) -> Vec<String> {
     const MESSAGE: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an \
                          alphanumeric character";
@@ -202,7 +203,7 @@ pub fn qualified_name_errors(value: &str) -> Vec<String> {
     errors
 }
 
-/// The value of a label; it may be empty.
+/// Validates a label value, which may be empty.
 pub fn label_value_errors(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if value.len() > MAX_LABEL_LENGTH {
@@ -219,7 +220,7 @@ pub fn label_value_errors(value: &str) -> Vec<String> {
     errors
 }
 
-/// A name that can stand in a path: what RBAC kinds allow.
+/// Validates a name that must be usable as a URL path segment, as RBAC kinds require.
 pub fn path_segment_errors(value: &str) -> Vec<String> {
     if value == "." || value == ".." {
         return vec![format!("may not be '{value}'")];

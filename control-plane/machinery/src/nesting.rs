@@ -1,17 +1,17 @@
-//! How many values a document may hold, and how deep they may be nested.
+//! Limits on the number of values in a document and on their nesting depth.
 //!
-//! It is here because a value takes fifty times the two bytes that it can be written in, and because whatever is deeper than
-//! the JSON parser reads could be stored and never be read again.
+//! A parsed value takes fifty times the two bytes in which it can be written. An object nested deeper than the JSON parser accepts could be
+//! stored and never read again.
 
 use serde_json::Value;
 
-/// Lists and maps within each other that the JSON parser reads.
+/// The deepest nesting of lists and maps that the JSON parser accepts.
 pub(crate) const MAX_DEPTH: usize = 127;
 
-/// Values that the document of a request may hold. The largest objects have some ten thousand.
+/// The maximum number of values in a request's document. The largest objects have some ten thousand.
 pub const MAX_VALUES: usize = 500_000;
 
-/// Lists and maps within each other; adds the number of all values to `values`.
+/// Returns the nesting depth of lists and maps in `value`, and adds the number of its values to `values`.
 pub(crate) fn depth(value: &Value, values: &mut usize) -> usize {
     *values += 1;
     match value {
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_deepest_that_is_read_is_the_deepest_that_is_allowed() {
+    fn nesting_limit_equals_the_depth_that_the_json_parser_accepts() {
         let nested = |levels| format!("{}{}", "[".repeat(levels), "]".repeat(levels));
         let deepest: Value = serde_json::from_str(&nested(MAX_DEPTH)).expect("is read");
         let mut values = 0;

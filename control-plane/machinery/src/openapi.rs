@@ -47,10 +47,11 @@ pub fn openapi_v3_hash(table: &KindTable, path: &str) -> Option<String> {
         .then(|| hash(table, path))
 }
 
-/// Writes the document at `path` (`api/v1`, `apis/apps/v1`, `apis/apps`) as JSON; `false` if there is none.
+/// Writes the OpenAPI v3 document at `path` (`api/v1`, `apis/apps/v1`, `apis/apps`) as JSON. Returns `false` if there is none.
 ///
 /// # Errors
-/// Those of the writer.
+///
+/// Returns the writer's error.
 pub fn write_openapi_v3(table: &KindTable, path: &str, out: &mut dyn Write) -> io::Result<bool> {
     if !document_paths(table).iter().any(|known| known == path) {
         return Ok(false);
@@ -144,7 +145,7 @@ fn write_entry(out: &mut dyn Write, index: usize, name: &str, value: &Value) -> 
     Ok(())
 }
 
-/// The definitions that operations refer to.
+/// Adds to `found` the definitions that any `$ref` in `value` refers to.
 fn collect_references(schema: &Schema, value: &mut Value, found: &mut BTreeSet<TypeId>) {
     match value {
         Value::Object(map) => {
@@ -162,7 +163,7 @@ fn collect_references(schema: &Schema, value: &mut Value, found: &mut BTreeSet<T
     }
 }
 
-/// Everything that `expected` refers to, itself included, sorted by name.
+/// Returns the definitions in `expected` and all that they refer to transitively, sorted by name.
 fn closure(schema: &Schema, expected: BTreeSet<TypeId>) -> BTreeSet<TypeId> {
     let mut known = BTreeSet::new();
     let mut open: Vec<TypeId> = expected.into_iter().collect();
@@ -205,7 +206,7 @@ fn hash(table: &KindTable, path: &str) -> String {
     format!("{:016X}{:016X}", state[0], state[1])
 }
 
-/// What of a kind's row its paths depend on.
+/// Serializes the properties of a kind that its OpenAPI paths depend on, for the document's hash.
 fn row(kind: &Kind) -> String {
     let parts = (
         &kind.kind,

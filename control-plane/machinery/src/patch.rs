@@ -18,10 +18,10 @@ use crate::status::{Reason, Status, StatusCause};
 pub use error::PatchError;
 use limits::Usage;
 
-/// Operations that one JSON patch may hold, as upstream limits it.
+/// The maximum number of operations in one JSON patch, as upstream.
 pub const MAX_JSON_PATCH_OPERATIONS: usize = 10_000;
 
-/// Below this length a patch cannot hold so many values that they must be counted before they are read for good.
+/// The patch size below which values are not counted before parsing, because so small a patch cannot exceed their limit.
 const UNCOUNTED_BYTES: usize = 256 * 1024;
 
 /// A parsed JSON patch.
@@ -54,7 +54,7 @@ impl JsonPatch {
         Ok(JsonPatch(patch))
     }
 
-    /// Whether it holds no operation.
+    /// Returns whether the patch has no operations.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -62,8 +62,9 @@ impl JsonPatch {
     /// Applies all operations, or none.
     ///
     /// # Errors
-    /// 422 when an operation cannot be applied or a `test` fails. Upstream does not say which; of a patch that makes too
-    /// much of an object the cause is reported.
+    ///
+    /// Returns 422 if an operation cannot be applied or a `test` fails. Like upstream, the error does not say which. Only a patch that
+    /// exceeds a limit has its cause reported.
     pub fn apply(&self, object: &Value) -> Result<Value, Status> {
         self.try_apply(object).map_err(|error| match error {
             PatchError::Limit(message) => Status::rejected().with_cause(StatusCause {
@@ -74,10 +75,11 @@ impl JsonPatch {
         })
     }
 
-    /// As [`JsonPatch::apply`], for callers who report why it failed.
+    /// Like [`JsonPatch::apply`], for callers that report why the patch failed.
     ///
     /// # Errors
-    /// Why the first operation that fails could not be carried out.
+    ///
+    /// Returns the error of the first operation that fails.
     pub fn try_apply(&self, object: &Value) -> Result<Value, PatchError> {
         let mut patched = object.clone();
         let mut usage = Usage::default();
@@ -124,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patches_apply_or_reject() {
+    fn valid_patches_apply_and_invalid_ones_are_rejected() {
         let object = json!({"a": {"b": 1}, "c": [1, 2]});
         let patch = JsonPatch::parse(
             br#"[{"op":"test","path":"/a/b","value":1},{"op":"add","path":"/c/-","value":3}]"#,
@@ -185,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_absent_is_null_and_can_be_replaced() {
+    fn json_patch_treats_an_absent_field_as_null_and_can_replace_it() {
         let object = json!({"a": {}, "c": []});
         for (operations, expect) in [
             (
@@ -223,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn patches_that_make_too_much_of_an_object_are_rejected() {
+    fn json_patches_that_exceed_the_limits_are_rejected() {
         let copy = |from: &str, path: &str| json!({"op": "copy", "from": from, "path": path});
         let large = json!({"data": {"a": "x".repeat(1 << 20)}, "list": vec![0; 100_000]});
         let copies: Vec<Value> = (0..10_000)

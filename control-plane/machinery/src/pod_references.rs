@@ -1,6 +1,6 @@
-//! What pods and volumes name: the one place where the node authorizer and admission look for it.
+//! Finds the objects that pods and volumes refer to, for both the node authorizer and admission.
 //!
-//! Which fields hold names is found in the schema ([`References`]), once for each kind.
+//! The fields that hold references are derived from the schema ([`References`]), once for each kind.
 //!
 //! Upstream: `pkg/api/v1/pod/util.go`.
 
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::{ObjectExt, References, Referent, Schema};
 
-/// Marks a mirror pod, the API's copy of a static pod: it must grant that node no access.
+/// The annotation that marks a mirror pod, the API's copy of a static pod. Such a pod must not grant its node any access.
 pub const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 
 static POD: LazyLock<[(Referent, References); 5]> = LazyLock::new(|| {
@@ -49,7 +49,7 @@ pub fn pod_names(pod: &Value, referent: Referent, name: &str) -> bool {
         || referent == Referent::PersistentVolumeClaim && is_ephemeral_claim(pod, name)
 }
 
-/// Whether a claim was made for one of the pod's volumes; it is called after both.
+/// Returns whether the claim `name` belongs to one of the pod's ephemeral volumes, whose claims are named `POD-VOLUME`.
 fn is_ephemeral_claim(pod: &Value, name: &str) -> bool {
     let volume = name.strip_prefix(pod.name());
     let volume = volume.and_then(|rest| rest.strip_prefix('-'));

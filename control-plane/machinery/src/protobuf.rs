@@ -24,19 +24,19 @@ pub use framing::{
     protobuf_list_head, put_protobuf_item_head,
 };
 
-/// What every object's bytes begin with.
+/// The magic prefix of every protobuf-encoded object.
 pub const PROTOBUF_MAGIC: &[u8; 4] = b"k8s\0";
-/// The media type of the form.
+/// The media type of Kubernetes' protobuf encoding.
 pub const PROTOBUF_MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 
-/// The type of the one list that is a message of its own without being a map's value.
+/// The Go type of the only list that is wrapped in its own message without being a map value.
 const VERBS: &str = "v1.Verbs";
-/// A text in JSON, a message with nanoseconds here.
+/// The Go type of durations, which are strings in JSON and messages with nanoseconds in protobuf.
 const DURATION: &str = "v1.Duration";
 const DELETE_OPTIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
-/// Bytes are no object in protobuf form, or none that has such a form.
+/// The error for bytes that are not a valid protobuf object, or for an object that has no protobuf form.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProtobufError {
     #[error(
@@ -72,15 +72,16 @@ pub enum ProtobufError {
     Kind { api_version: String, kind: String },
 }
 
-/// Whether bytes claim to be an object in protobuf form.
+/// Returns whether the bytes begin with the protobuf magic prefix.
 pub fn is_protobuf(bytes: &[u8]) -> bool {
     bytes.starts_with(PROTOBUF_MAGIC)
 }
 
-/// Reads an object. `apiVersion` and `kind` come from the envelope, or from `expected` where it is silent.
+/// Decodes a protobuf object to JSON. `apiVersion` and `kind` come from the envelope, or from `expected` if the envelope has none.
 ///
 /// # Errors
-/// When the bytes are malformed or name a type that is not known.
+///
+/// Fails if the bytes are malformed or name an unknown type.
 pub fn decode_protobuf(
     schema: &Schema,
     bytes: &[u8],
@@ -107,7 +108,7 @@ pub fn decode_protobuf(
     Ok(Value::Object(object))
 }
 
-/// The metadata of an object, of which nothing else is read; none where the bytes hold no object with metadata.
+/// Decodes only the metadata of a protobuf object. Returns `None` if the bytes hold no object with metadata.
 pub fn protobuf_metadata(schema: &Schema, bytes: &[u8]) -> Option<Value> {
     let message = Envelope::open(bytes).ok()?.message;
     let Ok(Some((1, Wire::Bytes(metadata)))) = Reader::new(message).next() else {
@@ -118,7 +119,7 @@ pub fn protobuf_metadata(schema: &Schema, bytes: &[u8]) -> Option<Value> {
     Some(Value::Object(object))
 }
 
-/// What stands around an object's message.
+/// The `runtime.Unknown` envelope that wraps an object's message and names its type.
 struct Envelope<'a> {
     api_version: String,
     kind: String,
@@ -160,7 +161,7 @@ impl<'a> Envelope<'a> {
     }
 }
 
-/// The type of an object that is read.
+/// Returns the schema type with which an object of this `apiVersion` and kind is decoded.
 fn type_of(schema: &Schema, api_version: &str, kind: &str) -> Option<TypeId> {
     let name = match kind {
         // Every group has these, and clients name their own.

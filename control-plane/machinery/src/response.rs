@@ -1,7 +1,7 @@
-//! JSON that other servers respond with: webhooks, aggregated APIs, metrics APIs, nodes.
+//! Parses the JSON responses of other servers: webhooks, aggregated APIs, metrics APIs and nodes.
 //!
-//! It has the limits of a request, since the whole control plane shares one process. As in Go, `null` stands for a value that
-//! is not set: types that are decoded here give their fields defaults.
+//! A response has the same limits as a request, since the whole control plane shares one process. As in Go, `null` means unset, so types
+//! that are decoded here give their fields defaults.
 
 use std::fmt;
 
@@ -24,10 +24,11 @@ pub enum ResponseError {
     NoObject,
 }
 
-/// Parses one JSON object, and leaves out every `null` in it.
+/// Parses one JSON object and drops every `null` in it.
 ///
 /// # Errors
-/// For anything else, and for more values than a request may hold.
+///
+/// Fails if the input is not a JSON object, or has more values than a request may hold.
 pub fn parse_response(json: &[u8]) -> Result<Value, ResponseError> {
     let mut value = parse_json(json)?.value;
     if !value.is_object() {
@@ -37,10 +38,11 @@ pub fn parse_response(json: &[u8]) -> Result<Value, ResponseError> {
     Ok(value)
 }
 
-/// [`parse_response`] into a type.
+/// Parses a response with [`parse_response`] and deserializes it into `T`.
 ///
 /// # Errors
-/// Also where the object does not fit the type.
+///
+/// Fails if parsing fails or the object does not fit the type.
 pub fn decode_response<T: DeserializeOwned>(json: &[u8]) -> Result<T, ResponseError> {
     Ok(serde_json::from_value(parse_response(json)?)?)
 }
@@ -65,14 +67,17 @@ pub struct ListResponse<'a> {
     pub api_version: String,
     pub kind: String,
     pub resource_version: String,
-    /// Empty on the last page.
+    /// The token for requesting the next page. It is empty on the last page.
     pub continue_token: String,
     pub items: Vec<&'a [u8]>,
 }
 
 impl<'a> ListResponse<'a> {
+    /// Parses a list response, leaving its items unparsed.
+    ///
     /// # Errors
-    /// For what is no list, and for more items than a request may hold values.
+    ///
+    /// Fails if the input is not a list, or has more items than a request may hold values.
     pub fn parse(json: &'a [u8]) -> Result<Self, ResponseError> {
         if !json.trim_ascii_start().starts_with(b"{") {
             return Err(ResponseError::NoObject);
@@ -141,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn null_is_a_value_that_is_not_set() {
+    fn null_in_a_response_means_unset() {
         let json = br#"{"a": null, "b": [null, {"c": null, "d": 0}]}"#;
         assert_eq!(
             parse_response(json).expect("JSON"),
@@ -159,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn each_item_has_the_limit_of_a_request_and_so_has_their_number() {
+    fn value_limit_applies_to_each_list_item_and_to_the_item_count() {
         let values = |count| format!("[{}0]", "0,".repeat(count));
         let item = format!(r#"{{"x": {}}}"#, values(MAX_VALUES / 2));
         let list = format!(r#"{{"items": [{item}, {item}]}}"#);

@@ -18,7 +18,7 @@ pub fn from<'a>(json: &'a [u8], path: &[&str]) -> Option<&'a [u8]> {
     json.get(seek(json, path)?.at..)
 }
 
-/// Stops before the value at `path`: what is behind it is not looked at.
+/// Returns a scanner positioned before the value at `path`. The JSON after that point is not read.
 fn seek<'a>(json: &'a [u8], path: &[&str]) -> Option<Scanner<'a>> {
     let mut scanner = Scanner { json, at: 0 };
     for step in path {
@@ -41,7 +41,7 @@ pub fn take_managed_fields(json: &[u8]) -> Option<(&[u8], Vec<u8>)> {
     replace_managed_fields(json, b"null")
 }
 
-/// An object's `managedFields`, and the object with others in their place.
+/// Returns an object's `managedFields`, and the object with `others` in their place.
 pub fn replace_managed_fields<'a>(json: &'a [u8], others: &[u8]) -> Option<(&'a [u8], Vec<u8>)> {
     let mut scanner = seek(json, &["metadata", "managedFields"])?;
     let before = &json[..scanner.at];
@@ -79,7 +79,7 @@ pub fn metadata_start(json: &[u8]) -> Option<(usize, bool)> {
     (metadata.first() == Some(&b'{')).then_some((at + 1, has_version))
 }
 
-/// The members of an object: raw keys without quotes, raw values. Ends at the first thing that is not well-formed.
+/// Iterates over an object's members as raw keys without quotes and raw values. Stops at the first malformed input.
 pub fn members(object: &[u8]) -> Members<'_> {
     let mut scanner = Scanner {
         json: object,
@@ -164,7 +164,7 @@ impl<'a> Scanner<'a> {
         key.get(1..key.len() - 1)
     }
 
-    /// With its quotes.
+    /// Consumes a string and returns it with its quotes.
     fn string(&mut self) -> Option<&'a [u8]> {
         let start = self.at;
         if !self.take(b'"') {
@@ -212,7 +212,7 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// The offset behind the closing quote of the string whose content begins at `at`.
+/// Returns the offset after the closing quote of the string whose content begins at `at`.
 #[inline(always)]
 fn string_end(json: &[u8], mut at: usize) -> Option<usize> {
     loop {
@@ -224,7 +224,8 @@ fn string_end(json: &[u8], mut at: usize) -> Option<usize> {
     }
 }
 
-/// Most strings end before a call of `memchr` has paid off: their first bytes are searched a word at a time.
+/// Finds the first quote or backslash. The first bytes are searched a word at a time, because most strings end before a call to `memchr`
+/// pays off.
 #[inline(always)]
 fn quote_or_backslash(text: &[u8]) -> Option<usize> {
     const ONES: u64 = u64::MAX / 255;
@@ -258,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_found() {
+    fn scanner_finds_values_by_path() {
         let json = r#"{"a":{"x":"}\"","b":[1,{"c":2}], "d" : true},"e":-1.5e3,"f":"g"}"#;
         check(json, &["a", "x"], Some(r#""}\"""#));
         check(json, &["a", "b"], Some(r#"[1,{"c":2}]"#));
@@ -273,7 +274,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn agrees_with_a_parser(key in "[a-z\"\\\\{}]{0,6}", text in ".{0,12}", n in any::<i64>()) {
+        fn scanner_agrees_with_a_json_parser(key in "[a-z\"\\\\{}]{0,6}", text in ".{0,12}", n in any::<i64>()) {
             let value = json!({"first": {"z": [text.clone(), {"q": n}]}, key.clone(): {"inner": text.clone(), "n": n}});
             let json = value.to_string();
             let inner: Value = serde_json::from_slice(find(json.as_bytes(), &["first", "z"]).expect("found")).expect("json");
@@ -282,7 +283,7 @@ mod tests {
         }
 
         #[test]
-        fn items_end_where_a_parser_ends_them(texts in proptest::collection::vec("[a-z#\"\\\\{}\\[\\]é]{0,50}", 0..5)) {
+        fn scanned_list_items_end_where_a_json_parser_ends_them(texts in proptest::collection::vec("[a-z#\"\\\\{}\\[\\]é]{0,50}", 0..5)) {
             let list: Vec<Value> = texts.iter().flat_map(|text| [json!(text), json!({text: [text, 1]})]).collect();
             for json in [format!("{}", json!(list)), format!("{:#}", json!(list))] {
                 let found: Vec<Value> = items(json.as_bytes()).filter_map(crate::parse_stored).collect();
@@ -291,7 +292,7 @@ mod tests {
         }
 
         #[test]
-        fn managed_fields_go_and_come_back(text in ".{0,12}") {
+        fn managed_fields_can_be_removed_and_put_back(text in ".{0,12}") {
             let decoy = json!({"managedFields": [text]});
             let mut value = json!({"data": {"metadata": decoy}, "metadata": {"labels": decoy, "managedFields": [decoy], "uid": text}});
             let json = value.to_string();
@@ -302,7 +303,7 @@ mod tests {
         }
 
         #[test]
-        fn never_panics(json in "[\\[\\]{}\",:\\\\a1 ]{0,40}") {
+        fn scanner_never_panics(json in "[\\[\\]{}\",:\\\\a1 ]{0,40}") {
             let _ = members(json.as_bytes()).count();
             let _ = metadata_start(json.as_bytes());
             let _ = find(json.as_bytes(), &["a", "a"]);

@@ -33,15 +33,15 @@ pub use zero::forget_empty_lists;
 /// The generated table (`scripts/generate-schema.py`), inflated on first use.
 static TABLE: &[u8] = include_bytes!("../data/schema.txt.gz");
 
-/// Names a definition (a struct type) of the table.
+/// The identifier of a definition (a struct type) in the schema table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TypeId(pub(crate) u32);
 
-/// Names a list shape: element type, list type and keys.
+/// The identifier of a list type in the schema table: its element type, list type and keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ListId(pub(crate) u32);
 
-/// Names a map shape.
+/// The identifier of a map type in the schema table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct MapId(pub(crate) u32);
 
@@ -49,7 +49,7 @@ pub struct MapId(pub(crate) u32);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Type {
     String,
-    /// Base64 in JSON.
+    /// A byte string, which is base64 in JSON.
     Bytes,
     Bool,
     Int32,
@@ -57,13 +57,13 @@ pub enum Type {
     Double,
     Quantity,
     IntOrString,
-    /// RFC 3339 in whole seconds.
+    /// A timestamp in RFC 3339 with whole seconds.
     Time,
-    /// RFC 3339 in microseconds.
+    /// A timestamp in RFC 3339 with microseconds.
     MicroTime,
     Struct(TypeId),
     List(ListId),
-    /// Map from string.
+    /// A map with string keys.
     Map(MapId),
 }
 
@@ -79,26 +79,26 @@ pub enum ListType {
 #[derive(Debug)]
 pub struct List {
     pub item: Type,
-    /// What the published schema declares; absent means atomic.
+    /// The list type that the published schema declares. `None` means atomic.
     pub list_type: Option<ListType>,
     /// `x-kubernetes-list-map-keys`, empty except for [`ListType::Map`].
     pub keys: Box<[&'static str]>,
 }
 
-/// A map from string.
+/// The schema of a map with string keys.
 #[derive(Debug)]
 pub struct Map {
     pub value: Type,
 }
 
-/// What a definition is.
+/// The form of a definition: a struct, arbitrary JSON or a scalar.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DefinitionForm {
     /// An object with the listed fields.
     Struct,
     /// Any JSON value, kept as it is (RawExtension, FieldsV1, JSON).
     Any,
-    /// Published under this name, but every use is a scalar [`Type`] (Quantity, Time).
+    /// A type that is published under its own name, but is a scalar [`Type`] wherever it is used (Quantity, Time).
     Scalar,
 }
 
@@ -117,24 +117,24 @@ pub struct DefinitionKind {
     pub kind: &'static str,
 }
 
-/// One definition.
+/// The schema of one named type of the API.
 #[derive(Debug)]
 pub struct Definition {
-    /// As published in OpenAPI: `io.k8s.api.apps.v1.Deployment`.
+    /// The name as published in OpenAPI, such as `io.k8s.api.apps.v1.Deployment`.
     pub name: &'static str,
     pub form: DefinitionForm,
-    /// Declared on the definition itself, if at all.
+    /// The `x-kubernetes-map-type` declared on the definition itself, if any.
     pub map_type: Option<MapType>,
-    /// Whether OpenAPI publishes it without a `type`.
+    /// Whether OpenAPI publishes the definition without a `type`.
     pub untyped: bool,
     pub kinds: Box<[DefinitionKind]>,
     /// `x-kubernetes-unions` as JSON text.
     pub unions: Option<&'static str>,
-    /// Sorted by name.
+    /// The definition's fields, sorted by name.
     pub fields: Box<[Field]>,
     /// Fields that Go's encoder writes even when they are zero: indices into `fields`.
     pub(crate) always_encoded: Box<[u16]>,
-    /// Whether it or anything in it declares a default.
+    /// Whether this definition or any type nested in it declares a default.
     pub(crate) defaults_below: bool,
 }
 
@@ -146,13 +146,13 @@ pub struct Field {
     pub(crate) flags: u8,
     /// Protobuf field number in its Go struct; 0 where it has none.
     pub number: u16,
-    /// Declared on the field, overrides that of its type.
+    /// The `x-kubernetes-map-type` declared on the field, which overrides that of its type.
     pub map_type: Option<MapType>,
-    /// A default that is no zero value.
+    /// The field's declared default, unless that is the zero value.
     pub default: Option<Box<Value>>,
-    /// `x-kubernetes-patch-strategy`.
+    /// The field's `x-kubernetes-patch-strategy`.
     pub patch_strategy: Option<&'static str>,
-    /// `x-kubernetes-patch-merge-key`.
+    /// The field's `x-kubernetes-patch-merge-key`.
     pub patch_merge_key: Option<&'static str>,
     /// Go structs that this field is inlined from, outermost first, as `Name:protobuf-number`, comma-separated.
     pub inlined: Option<&'static str>,
@@ -225,18 +225,18 @@ impl Definition {
     }
 }
 
-/// The whole table.
+/// The schema table, which describes all built-in types.
 #[derive(Debug)]
 pub struct Schema {
     definitions: Box<[Definition]>,
     lists: Box<[List]>,
     maps: Box<[Map]>,
-    /// Sorted; a kind may be served by several groups (DeleteOptions).
+    /// The definition of each group, version and kind, sorted. A kind may be served by several groups (DeleteOptions).
     kinds: Box<[(DefinitionKind, TypeId)]>,
 }
 
 impl Schema {
-    /// The table of all built-in types of Kubernetes v1.36; parsed once, under a millisecond-scale first call.
+    /// Returns the table of all built-in types of Kubernetes v1.36. The first call parses it, which takes on the order of milliseconds.
     pub fn global() -> &'static Schema {
         static SCHEMA: OnceLock<Schema> = OnceLock::new();
         SCHEMA.get_or_init(|| table::load(TABLE))
@@ -303,7 +303,7 @@ impl Schema {
         Some(ty)
     }
 
-    /// The definition under a type, through lists and maps.
+    /// Returns the definition of a type, or of its innermost elements if it is a list or map.
     pub fn element_definition(&self, mut ty: Type) -> Option<TypeId> {
         loop {
             ty = match ty {

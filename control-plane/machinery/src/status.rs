@@ -34,20 +34,20 @@ pub(crate) use shown::{MAX_PATH_BYTES, MAX_SHOWN_BYTES, shown};
 pub struct Status {
     /// HTTP status code.
     pub code: u16,
-    /// Why, for machines. `Reason::Unknown` for successes.
+    /// The machine-readable reason. It is `Reason::Unknown` for a success.
     pub reason: Reason,
-    /// What happened, for humans.
+    /// The human-readable description of what happened.
     pub message: String,
-    /// What the response is about.
+    /// The details of the affected object and of the causes.
     pub details: Option<Box<StatusDetails>>,
-    /// `metadata.continue`: where a list may go on although it is no longer consistent.
+    /// `metadata.continue`: a token with which a list can be continued, although it is then no longer consistent.
     pub continue_token: Option<Box<str>>,
 }
 
 /// The result of an operation that may end with a `Status`.
 pub type StatusResult<T> = Result<T, Status>;
 
-/// What a `Status` is about.
+/// The details of a `Status`: the affected object, the causes and the retry delay.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct StatusDetails {
@@ -91,7 +91,7 @@ macro_rules! reasons {
             /// No reason is given.
             Unknown,
             $($name,)*
-            /// One that this version does not know.
+            /// A reason that this version does not know.
             Other(String),
         }
 
@@ -162,12 +162,12 @@ impl Status {
         self.reason == Reason::Conflict
     }
 
-    /// Whether the resourceVersion that was asked for is no longer held.
+    /// Returns whether the requested resourceVersion has expired.
     pub fn is_expired(&self) -> bool {
         matches!(self.reason, Reason::Expired | Reason::Gone)
     }
 
-    /// Seconds that the client is asked to wait, if it is.
+    /// Returns the seconds that the client should wait before retrying, if the status says so.
     pub fn retry_after_seconds(&self) -> Option<i32> {
         let seconds = self.details.as_ref()?.retry_after_seconds;
         (seconds > 0).then_some(seconds)
@@ -187,7 +187,7 @@ impl fmt::Display for Status {
 
 impl std::error::Error for Status {}
 
-/// The document as it travels, in upstream's order of fields.
+/// The wire format of `Status`, with the fields in upstream's order.
 mod wire {
     use std::borrow::Cow;
 
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn documents_are_upstreams() {
+    fn status_documents_match_upstream() {
         check(
             Status::not_found("apps", "deployments", "web"),
             expect![[
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_lists_every_cause() {
+    fn invalid_status_lists_every_cause() {
         let root = FieldPath::root("spec");
         let errors = vec![
             FieldError::required(&root.child("containers"), ""),

@@ -25,17 +25,18 @@ const RETAIN_KEYS: &str = "$retainKeys";
 const SET_ELEMENT_ORDER: &str = "$setElementOrder";
 const DELETE_FROM_PRIMITIVE_LIST: &str = "$deleteFromPrimitiveList";
 
-/// Elements of lists that one patch may look at. A patch that names an element again and again would have the lists in it
-/// merged as often.
+/// The maximum number of list elements that one patch may process. A patch that repeats an element would otherwise have the lists inside it
+/// merged as many times.
 const MAX_MERGED_ELEMENTS: usize = 1_000_000;
 
 type Object = Map<String, Value>;
 
-/// Applies `patch` to `original`, an object of the type `id`, and returns the patched object, not yet decoded: unknown
-/// fields and wrong types of the patch are still in it.
+/// Applies `patch` to `original`, an object of the type `id`, and returns the patched object. The result is not yet decoded, so it still
+/// has any unknown fields and wrong types from the patch.
 ///
 /// # Errors
-/// What [`StrategicMergeError`] says; a patch that is no object is one of them.
+///
+/// Returns a [`StrategicMergeError`], for example if the patch is not an object.
 pub fn strategic_merge(
     schema: &Schema,
     id: TypeId,
@@ -58,7 +59,7 @@ pub fn strategic_merge(
 
 struct Merger<'s> {
     schema: &'s Schema,
-    /// Elements of lists that were merged so far.
+    /// The number of list elements merged so far.
     elements: Cell<usize>,
 }
 
@@ -173,8 +174,8 @@ impl<'s> Merger<'s> {
     }
 }
 
-/// Takes an entry out. The others keep their order in maps of ordinary size; in larger ones that would cost as much as the
-/// map is long, for each entry.
+/// Removes an entry from a map. The remaining entries keep their order only in maps of ordinary size, because preserving it takes linear
+/// time per removal.
 fn remove(map: &mut Object, key: &str) {
     const ORDERED_ENTRIES: usize = 1000;
     if map.len() <= ORDERED_ENTRIES {
@@ -207,7 +208,7 @@ fn retain_keys(original: &mut Object, patch: &mut Object) -> Result<(), Strategi
     Ok(())
 }
 
-/// Nulls in a patch delete; where there is nothing to delete they mean nothing.
+/// Removes the nulls from a part of the patch that has no counterpart in the original, where they have nothing to delete.
 fn discard_nulls(value: &mut Value) {
     match value {
         Value::Object(map) => map.retain(|_, value| {
@@ -219,7 +220,7 @@ fn discard_nulls(value: &mut Value) {
     }
 }
 
-/// Removes everything that is marked with a directive; `false` if that is the value itself.
+/// Removes everything that is marked with a directive. Returns `false` if `value` itself is marked.
 fn remove_directives(value: &mut Value) -> bool {
     match value {
         Value::Object(map) => {

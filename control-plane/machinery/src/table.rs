@@ -23,7 +23,7 @@ pub struct Column {
     pub column_type: &'static str,
     pub format: &'static str,
     pub description: &'static str,
-    /// 0 is always shown, 1 only with `-o wide`.
+    /// The column's priority: 0 is always shown, and 1 only with `-o wide`.
     pub priority: i32,
 }
 
@@ -61,32 +61,32 @@ impl Column {
         }
     }
 
-    /// The same, shown only with `-o wide`.
+    /// Makes the column appear only with `-o wide`.
     pub const fn wide(mut self) -> Column {
         self.priority = 1;
         self
     }
 
-    /// The same, marked as holding the object's name.
+    /// Marks the column as holding the object's name.
     pub const fn named(mut self) -> Column {
         self.format = "name";
         self
     }
 
-    /// The same, with what its text stands for.
+    /// Sets the column's OpenAPI `format`, which says what its text represents.
     pub const fn formatted(mut self, format: &'static str) -> Column {
         self.format = format;
         self
     }
 
-    /// The same, marked as holding an instant.
+    /// Marks the column as holding a timestamp.
     pub const fn dated(mut self) -> Column {
         self.column_type = "date";
         self
     }
 }
 
-/// What a row carries of its object (`includeObject` in the query).
+/// How much of its object a table row includes (`includeObject` in the query).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum IncludeObject {
     None,
@@ -96,7 +96,7 @@ pub enum IncludeObject {
 }
 
 impl IncludeObject {
-    /// From the query parameter; `None` for a value that is not known.
+    /// Parses the `includeObject` query parameter. Returns `None` for an unknown value.
     pub fn parse(text: &str) -> Option<IncludeObject> {
         match text {
             "" | "Metadata" => Some(IncludeObject::Metadata),
@@ -107,7 +107,7 @@ impl IncludeObject {
     }
 }
 
-/// One row.
+/// One row of a `Table`, which describes one object.
 #[derive(Debug, Clone, Serialize)]
 pub struct TableRow {
     pub cells: Vec<Value>,
@@ -123,21 +123,21 @@ pub struct TableRow {
 pub struct ListMeta {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub resource_version: String,
-    /// Lists of custom resources have an empty one at their end, others none.
+    /// The token for the next page. On the last page it is empty for custom resources, and absent for other kinds.
     #[serde(rename = "continue", skip_serializing_if = "Option::is_none")]
     pub continue_token: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remaining_item_count: Option<i64>,
 }
 
-/// The document.
+/// The `Table` document that `kubectl get` prints.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Table {
     kind: &'static str,
     api_version: &'static str,
     pub metadata: ListMeta,
-    /// Absent in all watch events but the first.
+    /// The column headings. In a watch, only the first event has them.
     pub column_definitions: Option<&'static [Column]>,
     pub rows: Vec<TableRow>,
 }
@@ -154,7 +154,7 @@ impl Table {
         }
     }
 
-    /// The same without headings.
+    /// Removes the column definitions from the table.
     #[must_use]
     pub fn without_headings(mut self) -> Table {
         self.column_definitions = None;
@@ -207,7 +207,7 @@ mod tests {
     use crate::kind::KindTable;
 
     #[test]
-    fn document_is_upstreams() {
+    fn table_document_matches_upstream() {
         let kinds = KindTable::builtin();
         let columns = columns_of(kinds.kind("", "LimitRange").expect("LimitRange"));
         let object = json!({"kind": "LimitRange", "metadata": {"name": "l", "creationTimestamp": "2026-01-01T00:00:00Z"}});

@@ -7,24 +7,24 @@
 use jiff::fmt::temporal::DateTimePrinter;
 pub use jiff::{SignedDuration, Timestamp};
 
-/// `metav1.Time`: `2026-11-22T18:27:26Z`.
+/// Formats a time as `metav1.Time`, such as `2026-11-22T18:27:26Z`.
 pub fn format_time(time: Timestamp) -> String {
     const { DateTimePrinter::new().precision(Some(0)) }.timestamp_to_string(&time)
 }
 
-/// `metav1.MicroTime`: `2026-11-22T18:27:26.000123Z`.
+/// Formats a time as `metav1.MicroTime`, such as `2026-11-22T18:27:26.000123Z`.
 pub fn format_micro_time(time: Timestamp) -> String {
     const { DateTimePrinter::new().precision(Some(6)) }.timestamp_to_string(&time)
 }
 
-/// The time between two instants as `kubectl` shows ages: `45s`, `5m10s`, `3d4h`, `2y17d`.
+/// Formats the time between two instants as `kubectl` shows ages: `45s`, `5m10s`, `3d4h`, `2y17d`.
 ///
-/// Up to two seconds of a clock that is behind count as now; more is `<invalid>`.
+/// A negative duration of up to two seconds is taken for clock skew and shown as zero. A larger one is `<invalid>`.
 pub fn human_duration(from: Timestamp, to: Timestamp) -> String {
     human_seconds((to.as_millisecond() - from.as_millisecond()).div_euclid(1000))
 }
 
-/// As `human_duration`, for a number of seconds.
+/// Formats a number of seconds like `human_duration`.
 pub fn human_seconds(seconds: i64) -> String {
     if seconds < -1 {
         return "<invalid>".to_owned();
@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn ages_are_kubectls() {
+    fn ages_are_formatted_as_kubectl_shows_them() {
         for (seconds, expected) in [
             (-2, "<invalid>"),
             (-1, "0s"),

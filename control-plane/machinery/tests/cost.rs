@@ -1,7 +1,7 @@
-//! No request costs much more than its size: every way to make one dear, through every way that a request can go.
+//! Tests that the cost of a request is proportional to its size, for every known expensive document and every code path.
 //!
-//! Memory is counted, not time: work that grows with the square of its input takes memory that does, too, except for loops that
-//! allocate nothing. Those are met by a generous clock.
+//! The tests measure memory, not time: work that is quadratic in its input also allocates quadratically. The exception is loops that
+//! allocate nothing, which a generous time limit catches.
 
 #[path = "cost/counting.rs"]
 mod counting;
@@ -20,12 +20,12 @@ use counting::{Memory, measure};
 use documents::DOCUMENTS;
 use serde_json::{Value, json};
 
-/// Bytes that may be held at once for a byte of input, and in any case.
+/// The peak memory allowed per byte of input, on top of `PEAK_IN_ANY_CASE`.
 const PEAK_FOR_A_BYTE: usize = 120;
 const PEAK_IN_ANY_CASE: usize = 4 << 20;
-/// Four times the input may take this many times the memory, in tenths.
+/// The factor, in tenths, by which memory use may grow when the input is four times as large.
 const GROWTH_IN_TENTHS: usize = 60;
-/// Far above what the slowest takes in a build without optimisation.
+/// The time limit of one case. It is far above what the slowest case takes in an unoptimised build.
 const CLOCK: Duration = Duration::from_secs(10);
 
 /// The CPU time of this thread, in which other load on the machine does not count.
@@ -39,7 +39,7 @@ fn cpu_time() -> Duration {
             .sum::<u32>()
 }
 
-/// Runs work on an input of size `n` and one four times as large; what is wrong with its cost.
+/// Runs `run` on inputs of size `n` and `4 * n`, and returns a description of the problem if the cost exceeds the limits.
 fn check(name: &str, n: usize, run: impl Fn(usize) -> (usize, Memory)) -> Option<String> {
     let (_, small) = run(n);
     let started = cpu_time();
@@ -94,7 +94,7 @@ type Named<F> = (&'static str, F);
 type Make<T> = Named<fn(usize) -> T>;
 type CodePath = Named<fn(&Value, &str)>;
 
-/// The overloads of a request: what is stored, and the request's document.
+/// The code paths that a request can take. Each receives the stored object and the request's document.
 const CODE_PATHS: &[CodePath] = &[
     ("create", |_, request| {
         let parsed = parse_json(request.as_bytes()).expect("JSON");
@@ -157,7 +157,7 @@ const CODE_PATHS: &[CodePath] = &[
 ];
 
 #[test]
-fn a_request_costs_as_much_as_it_is_long() {
+fn cost_of_a_request_is_linear_in_its_size() {
     let mut dear = Vec::new();
     for (document, n, make) in DOCUMENTS {
         for (code_path, go) in CODE_PATHS {
@@ -218,7 +218,7 @@ fn a_json_patch_costs_no_more_than_its_limits_allow() {
 }
 
 #[test]
-fn a_text_costs_as_much_as_it_is_long() {
+fn cost_of_parsing_a_text_is_linear_in_its_length() {
     let texts: [Make<String>; 8] = [
         ("digits", |n| "9".repeat(n)),
         ("a fraction", |n| format!("0.{}1Ki", "0".repeat(n))),

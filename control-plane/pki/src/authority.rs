@@ -17,22 +17,22 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::profile::{self, Profile};
 use super::{KeyPairPem, PkiError, files};
 
-/// Cheap to clone.
+/// A certificate authority with its certificate and key. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Authority(Arc<Shared>);
 
 struct Shared {
-    /// `NAME.crt` as it is: this authority's certificate, then those that are trusted beside it.
+    /// The content of `NAME.crt`: this authority's certificate, followed by the other trusted certificates.
     pem: String,
     trusted: Vec<CertificateDer<'static>>,
-    /// What goes out behind each leaf, for those who trust only the CA of before: `NAME-cross.crt`.
+    /// The content of `NAME-cross.crt`, which is appended to each leaf certificate for clients that trust only the previous CA.
     cross: String,
     issuer: Issuer<'static, KeyPair>,
     postponed: Mutex<Option<PkiError>>,
 }
 
 impl Authority {
-    /// `NAME.crt` and `NAME.key`; made if neither is there.
+    /// Loads the CA from `NAME.crt` and `NAME.key`, or creates it if neither file exists.
     pub(super) fn load_or_create(
         dir: &Path,
         name: &str,
@@ -81,12 +81,12 @@ impl Authority {
         })))
     }
 
-    /// All that is trusted, this authority's own certificate first.
+    /// Returns all trusted CA certificates in PEM, this authority's own first.
     pub(super) fn pem(&self) -> &str {
         &self.0.pem
     }
 
-    /// The same in DER.
+    /// Returns all trusted CA certificates in DER, this authority's own first.
     pub(super) fn trusted(&self) -> &[CertificateDer<'static>] {
         &self.0.trusted
     }
@@ -95,7 +95,7 @@ impl Authority {
         &self.0.trusted[0]
     }
 
-    /// PEM that belongs behind each certificate that this authority issues; mostly empty.
+    /// Returns the cross-signed certificate in PEM to append to each certificate that this authority issues. It is usually empty.
     pub(super) fn cross(&self) -> &str {
         &self.0.cross
     }
@@ -111,7 +111,7 @@ impl Authority {
             .unwrap_or_default()
     }
 
-    /// The leaf of `profile`: the one on disk while it is valid, a new one otherwise.
+    /// Returns the leaf certificate and key for `profile`: the pair on disk while it is valid, otherwise a newly issued pair.
     pub(super) fn ensure(
         &self,
         dir: &Path,
@@ -157,7 +157,7 @@ impl Authority {
         }
     }
 
-    /// Why a renewal that was due has not happened since the last call.
+    /// Returns and clears the error that has postponed a due renewal since the last call.
     pub(super) fn take_postponed(&self) -> Option<PkiError> {
         self.0.postponed.lock().take()
     }
@@ -187,7 +187,8 @@ impl Authority {
         })
     }
 
-    /// Whether less than a third of its life is left; none if it cannot be used at all.
+    /// Returns whether the certificate is due for renewal, with less than a third of its lifetime left. Returns `None` if it cannot be used
+    /// at all.
     fn is_due(&self, profile: &Profile, pair: &KeyPairPem, now: u64) -> Option<bool> {
         let certificate = pair.certificate.as_str();
         let der = CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?;
@@ -242,7 +243,7 @@ fn create(
     Ok((pem, key_pem))
 }
 
-/// Why a certificate and a key are no CA.
+/// The reason why a certificate and a key cannot be used as a CA.
 #[derive(Debug, thiserror::Error)]
 enum NotACa {
     #[error("it is not an X.509 certificate")]
@@ -277,7 +278,7 @@ pub(super) fn end_of(pem: &str) -> Option<u64> {
     end.try_into().ok()
 }
 
-/// What comes behind the first certificate of a PEM text.
+/// Returns the rest of a PEM text after its first certificate.
 fn behind(pem: &str) -> &str {
     const END: &str = "-----END CERTIFICATE-----";
     pem.split_once(END).map_or("", |(_, behind)| behind)

@@ -1,4 +1,4 @@
-//! What a service-account token says.
+//! The claims of a service-account token.
 //!
 //! Upstream: `pkg/serviceaccount/claims.go`.
 
@@ -19,7 +19,7 @@ pub struct Claims {
     pub sub: String,
 }
 
-/// What the token is bound to.
+/// The Kubernetes-specific claims of a service-account token: the objects that it is bound to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PrivateClaims {
@@ -31,7 +31,7 @@ pub struct PrivateClaims {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret: Option<Reference>,
     pub serviceaccount: Reference,
-    /// When a token whose life was extended should have been replaced.
+    /// The time by which a token with an extended lifetime should have been replaced.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warnafter: Option<i64>,
 }
@@ -45,7 +45,7 @@ pub struct Reference {
     pub uid: String,
 }
 
-/// An audience may stand alone, without a list.
+/// Deserializes the audience claim, which may be a single string or a list.
 fn one_or_many<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]

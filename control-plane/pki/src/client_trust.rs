@@ -1,4 +1,4 @@
-//! Which client certificates are trusted, and what they say. Asked once per connection; the result is kept with it.
+//! Verifies client certificates and extracts their identity. This is done once per connection, and the result is kept with the connection.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/authentication/request/x509`.
 
@@ -11,12 +11,12 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::PkiError;
 
-/// What a client's certificate says.
+/// The identity and validity extracted from a client's certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientCertificate {
     pub common_name: String,
     pub organizations: Vec<String>,
-    /// End of its validity, seconds since 1970.
+    /// The certificate's expiry time, in seconds since 1970.
     pub not_after: i64,
     /// SHA-256 of the DER, in hexadecimal.
     pub fingerprint: String,
@@ -25,26 +25,26 @@ pub struct ClientCertificate {
 /// How a connection's peer has authenticated in TLS.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum PeerCertificate {
-    /// It has not.
+    /// The peer presented no certificate.
     #[default]
     None,
-    /// With a certificate of neither authority, or one that is not valid.
+    /// The peer's certificate is invalid, or from neither the cluster CA nor the front-proxy CA.
     Untrusted(String),
-    /// As a client of the cluster.
+    /// The peer presented a client certificate of the cluster.
     Client(Arc<ClientCertificate>),
-    /// As a front proxy, which may speak for others.
+    /// The peer presented the certificate of a front proxy, which may act on behalf of other users.
     FrontProxy(Arc<ClientCertificate>),
 }
 
-/// Verifies client certificates against the two authorities. Cheap to clone.
+/// Verifies client certificates against the cluster CA and the front-proxy CA. Cheap to clone.
 #[derive(Clone)]
 pub struct ClientTrust {
-    /// Replaced when the CA is changed.
+    /// The currently trusted client CAs. They are replaced when the CA is rotated.
     client: Arc<ArcSwap<Trusted>>,
     front_proxy: Arc<TrustedCas>,
 }
 
-/// What is trusted from one change to the next.
+/// The client CAs that are trusted between two changes of the CA.
 struct Trusted {
     generation: u64,
     verifier: Arc<TrustedCas>,
@@ -64,7 +64,7 @@ impl ClientTrust {
         })
     }
 
-    /// From now on certificates of these are trusted.
+    /// Replaces the trusted client CAs with `client_cas`.
     pub(super) fn replace(&self, client_cas: &[CertificateDer<'_>]) -> Result<(), PkiError> {
         let verifier = verifier(client_cas)?;
         self.client.rcu(|held| Trusted {
@@ -74,7 +74,7 @@ impl ClientTrust {
         Ok(())
     }
 
-    /// Another one each time that other CAs are trusted: what was verified before must be verified again.
+    /// Returns a number that changes whenever the trusted CAs change. Certificates verified before a change must be verified again.
     pub fn generation(&self) -> u64 {
         self.client.load().generation
     }

@@ -1,5 +1,5 @@
-//! Certificates that others have issued, as kube-apiserver takes them with `--tls-cert-file` and `--client-ca-file`. They are
-//! neither renewed nor reloaded, so only test clusters use them.
+//! Externally issued certificates, as kube-apiserver takes them with `--tls-cert-file` and `--client-ca-file`. They are neither renewed nor
+//! reloaded, so only test clusters use them.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Reading and writing of PEM files: whole or not at all, keys for their owner only.
+//! Reads and writes PEM files. Writes are atomic, and keys are readable only by their owner.
 
 use std::fs;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt, chown};
@@ -42,7 +42,7 @@ pub fn read_if_there(path: &Path) -> Result<Option<String>, PkiError> {
     }
 }
 
-/// A crash leaves the old or the new file.
+/// Writes a file atomically: a crash leaves either the old or the new content.
 pub fn write(path: &Path, data: &[u8], mode: u32) -> Result<(), PkiError> {
     write_all(&[(path, data, mode)])
 }
@@ -53,7 +53,7 @@ pub struct KubeconfigFile {
     pub path: PathBuf,
     pub mode: Option<u32>,
     pub group: Option<u32>,
-    /// Replaces the URL of the API.
+    /// A server URL that overrides the default URL of the API in this kubeconfig.
     pub server: Option<String>,
 }
 
@@ -76,7 +76,7 @@ impl KubeconfigFile {
     }
 }
 
-/// Replaces none before all are written, so that a full disk does not part a certificate from its key.
+/// Writes several files, replacing none until all are written, so that a full disk does not leave a certificate without its key.
 pub(super) fn write_all(files: &[(&Path, &[u8], u32)]) -> Result<(), PkiError> {
     let replace = || {
         let mut drafts = Vec::new();
@@ -103,7 +103,7 @@ pub fn remove_leaves(dir: &Path) -> Result<(), PkiError> {
     Ok(())
 }
 
-/// The key pair `NAME.key`; made, with `NAME.pub` beside it, if there is none.
+/// Creates the private key `NAME.key`, with `NAME.pub` beside it, unless it exists.
 pub fn key_or_create(dir: &Path, name: &str) -> Result<(), PkiError> {
     let path = dir.join(format!("{name}.key"));
     if read_if_there(&path)?.is_some() {

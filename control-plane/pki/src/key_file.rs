@@ -10,7 +10,7 @@ use x509_parser::pem::Pem;
 
 use crate::TokenKeys;
 
-/// So many bytes make the 64 characters of a line of PEM.
+/// The number of bytes that encode to one 64-character line of PEM.
 const BYTES_PER_LINE: usize = 48;
 
 /// Each key of the file, in a PEM form that [`TokenKeys`] reads. Private keys come first, and the public keys of certificates last.
@@ -29,14 +29,15 @@ pub fn keys_in_pem(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// For the keys that `openssl ecparam -genkey` and Go write.
+/// Converts a SEC1 EC private key, as `openssl ecparam -genkey` and Go write it, to PKCS #8.
 fn sec1_as_pkcs8(key: &Pem) -> Option<String> {
     let pair =
         EcdsaKeyPair::from_private_key_der(&ECDSA_P256_SHA256_FIXED_SIGNING, &key.contents).ok()?;
     Some(encode("PRIVATE KEY", pair.to_pkcs8v1().ok()?.as_ref()))
 }
 
-/// A P-256 key as k3s and kubeadm write it; none for another key. The Java client fabric8 reads any PKCS #8 key as an RSA key.
+/// Converts a PKCS #8 P-256 key to SEC1, as k3s and kubeadm write it, or returns `None` for any other key. The Java client fabric8 reads
+/// every PKCS #8 key as an RSA key.
 pub(crate) fn pkcs8_as_sec1(text: &str) -> Option<String> {
     let key = Pem::iter_from_buffer(text.as_bytes()).next()?.ok()?;
     let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &key.contents).ok()?;
@@ -57,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_form_of_a_key_verifies_its_tokens() {
+    fn every_pem_form_of_a_key_verifies_its_tokens() {
         let made = rcgen::generate_simple_self_signed(["a".to_owned()]).expect("a certificate");
         let key = made.signing_key;
         let sec1 = pkcs8_as_sec1(&key.serialize_pem()).expect("a P-256 key");
@@ -70,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn other_blocks_do_not_hide_the_signing_key() {
+    fn other_pem_blocks_do_not_hide_the_signing_key() {
         let other = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).expect("a key");
         let certificate = rcgen::CertificateParams::default()
             .self_signed(&other)

@@ -72,7 +72,7 @@ users: null
     )
 }
 
-/// The same kubeconfig with this CA in place of the one that it names.
+/// Returns the kubeconfig with its CA replaced by `ca_pem`.
 pub fn with_ca(kubeconfig: &str, ca_pem: &str) -> String {
     const FIELD: &str = "certificate-authority-data:";
     let ca = STANDARD.encode(ca_pem);
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_label_of_the_key_names_its_algorithm() {
+    fn pem_label_of_the_client_key_names_its_algorithm() {
         let pair = KeyPairPem {
             certificate: String::new(),
             key: rcgen::KeyPair::generate().expect("a key").serialize_pem(),
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_ca_is_replaced() {
+    fn with_ca_replaces_only_the_ca_of_a_kubeconfig() {
         let before = cluster_info("https://a:1", "OLD");
         assert_eq!(with_ca(&before, "NEW"), cluster_info("https://a:1", "NEW"));
     }

@@ -1,8 +1,8 @@
-//! pki: the cluster's certificates and keys, as files under `DATA_DIR/server/tls`: made at the first start, loaded at later
-//! ones, issued again when a third of their lifetime is left or when what they must say has changed.
+//! pki: the cluster's certificates and keys, as files under `DATA_DIR/server/tls`. They are created at the first start and loaded at later
+//! ones, and reissued when a third of their lifetime is left or their required contents have changed.
 //!
-//! One cluster CA signs serving and client certificates (as kubeadm does), a second one the front proxy's. File names are
-//! kubeadm's, so that its tools read them. This part knows nothing of requests, users' permissions or the store.
+//! One cluster CA signs serving and client certificates (as kubeadm does), and a second CA signs the front proxy's. File names are
+//! kubeadm's, so that its tools read them. This crate knows nothing of requests, users' permissions or the store.
 //!
 //! Upstream: `cmd/kubeadm/app/phases/certs`.
 
@@ -53,7 +53,7 @@ pub use store_pki::StoreTls;
 pub use token_keys::{KeyError, TokenKeys};
 pub use witness::{WitnessKey, not_after};
 
-/// What the certificates must say about this server.
+/// The names and addresses of this server that go into its certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PkiConfig {
     /// The node's name, also a DNS name of the serving certificate.
@@ -62,7 +62,7 @@ pub struct PkiConfig {
     pub advertise_address: IpAddr,
     /// ClusterIP of `default/kubernetes`: the first address of the service CIDR.
     pub service_address: IpAddr,
-    /// `cluster.local` unless configured.
+    /// The cluster's DNS domain, `cluster.local` by default.
     pub cluster_domain: String,
     /// Further names or addresses of the serving certificate.
     pub tls_sans: Vec<String>,
@@ -119,10 +119,11 @@ pub struct KeyPairFiles {
 }
 
 impl KeyPairFiles {
-    /// What the files hold now.
+    /// Reads the current certificate and key from their files.
     ///
     /// # Errors
-    /// When they cannot be read.
+    ///
+    /// Fails if a file cannot be read.
     pub fn read(&self) -> Result<KeyPairPem, PkiError> {
         Ok(KeyPairPem {
             certificate: files::read(&self.certificate)?,
@@ -131,17 +132,17 @@ impl KeyPairFiles {
     }
 }
 
-/// What the agent on this machine needs to talk to the API server and to be talked to.
+/// The certificates with which the node agent on this machine connects to the API server and serves its own port.
 #[derive(Clone, Debug)]
 pub struct NodeIdentity {
-    /// `CN=system:node:NAME`, `O=system:nodes`.
+    /// The node's client certificate and key, for `CN=system:node:NAME`, `O=system:nodes`.
     pub client: KeyPairFiles,
     pub serving: KeyPairFiles,
     /// The CA that both sides trust.
     pub ca: PathBuf,
 }
 
-/// Everything under the TLS directory. Cheap to clone.
+/// The cluster's certificates and keys, which are stored in the TLS directory. Cheap to clone.
 #[derive(Clone)]
 pub struct Pki(Arc<Shared>);
 
@@ -157,10 +158,10 @@ struct Shared {
     front_proxy_client: tls::LiveCertificate,
     client_trust: ClientTrust,
     kubelet_roots: ReloadableCaVerifier,
-    /// How often the files were reloaded.
+    /// The number of times that the files have been reloaded.
     reloads: watch::Sender<u64>,
-    /// What was made on request and is renewed with the rest. Locked while certificates are issued: one at a time, so that
-    /// a certificate always meets its key.
+    /// The certificates that were issued on request and are renewed with the rest. The lock is held while issuing, so that a certificate
+    /// always matches its key.
     issued: Mutex<Issued>,
     external: Mutex<external::External>,
 }
@@ -171,12 +172,12 @@ struct Issued {
     node: Option<[Profile; 2]>,
     /// The administrator's kubeconfigs, with the server's URL.
     kubeconfigs: Vec<(KubeconfigFile, String)>,
-    /// A further name of the API server.
+    /// The masters' virtual IP, which is an additional address in the API server's certificate.
     api_vip: Option<IpAddr>,
 }
 
 impl Pki {
-    /// Loads what is in `dir`, makes what is missing.
+    /// Loads the certificates and keys in `dir`, and creates those that are missing.
     pub fn load_or_create(dir: &Path, config: &PkiConfig) -> Result<Self, PkiError> {
         files::create_dir(dir)?;
         let ca = Authority::load_or_create(dir, "ca", "kubernetes")?;
@@ -213,7 +214,7 @@ impl Pki {
         self.renew(SystemTime::now()).map(drop)
     }
 
-    /// Issues again what will not last. Returns when this should be called next.
+    /// Reissues the certificates that are due for renewal. Returns the time of the next call.
     pub fn renew(&self, now: SystemTime) -> Result<SystemTime, PkiError> {
         let Shared {
             dir,
@@ -248,11 +249,12 @@ impl Pki {
         Ok(now + profile::LEAF_LIFETIME / 30)
     }
 
-    /// Takes over the CA and the service-account keys as their files are now, while everything runs. What the CA of before
-    /// has signed is issued again.
+    /// Reloads the CA and the service-account keys from their files without a restart, and reissues the certificates that the previous CA
+    /// signed.
     ///
     /// # Errors
-    /// When a file cannot be used: then everything stays as it is.
+    ///
+    /// Fails if a file cannot be used. Nothing changes then.
     pub fn reload(&self) -> Result<(), PkiError> {
         let shared = &*self.0;
         // Nothing may be made here: a CA that is missing is not replaced by a new one.
@@ -267,15 +269,16 @@ impl Pki {
         Ok(())
     }
 
-    /// Changes each time that [`reload`](Self::reload) has loaded changed files.
+    /// Returns a receiver that is notified each time that [`reload`](Self::reload) has loaded changed files.
     pub fn reloads(&self) -> watch::Receiver<u64> {
         self.0.reloads.subscribe()
     }
 
-    /// Issues every certificate of this server again, with a new key. CAs stay.
+    /// Reissues every certificate of this server with a new key. The CAs are unchanged.
     ///
     /// # Errors
-    /// When one cannot be issued or written; what is missing then is made by the next renewal.
+    ///
+    /// Fails if a certificate cannot be issued or written. The next renewal then creates what is missing.
     pub fn issue_again(&self) -> Result<(), PkiError> {
         {
             let _one = self.0.issued.lock();
@@ -291,7 +294,7 @@ impl Pki {
         rotation_status::of(self)
     }
 
-    /// [`renew`](Self::renew), but a certificate that is due and could not be written is an error, too.
+    /// Like [`renew`](Self::renew), but also fails if a certificate was due and could not be written.
     fn renew_all(&self, now: SystemTime) -> Result<SystemTime, PkiError> {
         let next = self.renew(now)?;
         let (ca, [peer, server]) = (self.0.ca.load_full(), self.0.store.authorities());
@@ -299,7 +302,7 @@ impl Pki {
         postponed.into_iter().flatten().next().map_or(Ok(next), Err)
     }
 
-    /// Keeps the certificates valid until it is dropped, also when the clock is stepped. Failures show in `health`.
+    /// Renews the certificates until the future is dropped, even if the clock jumps. Failures are reported in `health`.
     pub async fn keep_renewed(self, health: Health) {
         let check = health.check(
             "certificates",
@@ -343,12 +346,13 @@ impl Pki {
         Ok(self.0.client_trust.clone())
     }
 
-    /// The CAs that clients trust the API server by, in PEM (`kube-root-ca.crt`); that which signs comes first.
+    /// Returns the CAs with which clients verify the API server, in PEM (`kube-root-ca.crt`). The signing CA comes first.
     pub fn ca_pem(&self) -> String {
         self.0.ca.load().pem().to_owned()
     }
 
-    /// PEM that belongs behind each certificate of the CA, so that clients that trust only the previous CA accept it.
+    /// Returns the cross-signed certificate in PEM to append to each certificate of the CA, so that clients that trust only the previous CA
+    /// accept it.
     pub fn ca_cross_pem(&self) -> String {
         self.0.ca.load().cross().to_owned()
     }
@@ -378,7 +382,8 @@ impl Pki {
         self.0.store.tls()
     }
 
-    /// How the API server connects to kubelets: theirs must be a serving certificate of the cluster CA.
+    /// Returns the TLS configuration with which the API server connects to kubelets. Their serving certificates must be from the cluster
+    /// CA.
     pub fn kubelet_tls_config(&self) -> Result<Arc<rustls::ClientConfig>, PkiError> {
         tls::client_config(&self.0.kubelet_roots, &self.0.kubelet_client)
     }
@@ -388,12 +393,12 @@ impl Pki {
         self.issue(&self.0.front_proxy_ca, &Profile::front_proxy_client())
     }
 
-    /// The same, as it is at the time of each connection.
+    /// Returns a resolver that supplies the current front-proxy client certificate for each connection.
     pub fn front_proxy_identity(&self) -> Arc<dyn rustls::client::ResolvesClientCert> {
         Arc::new(self.0.front_proxy_client.clone())
     }
 
-    /// `CN=kubernetes-admin`, `O=system:masters`.
+    /// Returns the administrator's client certificate and key, for `CN=kubernetes-admin`, `O=system:masters`.
     pub fn admin(&self) -> Result<KeyPairPem, PkiError> {
         self.issue(&self.0.ca.load(), &Profile::admin())
     }
@@ -444,7 +449,7 @@ impl Pki {
         )
     }
 
-    /// The same with another mode or group.
+    /// Writes the administrator's kubeconfig with the mode and group given in `file`, and again when its certificate is renewed.
     pub fn keep_admin_kubeconfig(&self, file: KubeconfigFile, url: &str) -> Result<(), PkiError> {
         self.write_kubeconfig(&file, url, &self.admin()?)?;
         self.0
@@ -476,8 +481,7 @@ impl Pki {
     }
 }
 
-/// The private keys of service-account tokens in PEM: the one that signs, then the one before it while that is still
-/// trusted.
+/// Reads the private keys of service-account tokens in PEM: the signing key, then the previous key while it is still trusted.
 fn read_token_keys(dir: &Path) -> Result<Vec<String>, PkiError> {
     let former = files::read_if_there(&dir.join(rotation::TOKEN_FORMER_KEY))?;
     let current = files::read(&dir.join("sa.key"))?;

@@ -1,4 +1,4 @@
-//! What each certificate of the cluster says: subject, names, use, lifetime.
+//! The contents of each certificate of the cluster: subject, names, usage and lifetime.
 //!
 //! Upstream: `cmd/kubeadm/app/phases/certs/certlist.go`.
 
@@ -15,16 +15,16 @@ use super::PkiConfig;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 pub(super) const AUTHORITY_LIFETIME: Duration = DAY.saturating_mul(3650);
 pub(super) const LEAF_LIFETIME: Duration = DAY.saturating_mul(365);
-/// After a renewal that failed.
+/// The delay before a failed renewal is retried.
 pub(super) const RETRY_AFTER: Duration = Duration::from_secs(5);
-/// Requested certificates are valid from a little before now: other machines' clocks may be behind.
+/// How far requested certificates are backdated, because other machines' clocks may be behind.
 const CLOCK_SKEW: Duration = Duration::from_secs(300);
-/// 2026-01-01. A clock that shows an earlier time is wrong, and must not shorten the life of a CA.
+/// The earliest plausible time, 2026-01-01. A clock that shows an earlier time is wrong, and must not shorten the life of a CA.
 const EARLIEST_UNIX_SECONDS: u64 = 1_767_225_600;
 
 /// One leaf certificate of the cluster.
 pub(super) struct Profile {
-    /// Name of its files, without ending.
+    /// The name of the certificate and key files, without the extension.
     pub(super) file: String,
     pub(super) common_name: String,
     pub(super) organization: Option<&'static str>,
@@ -111,7 +111,7 @@ impl Profile {
         }
     }
 
-    /// The certificate that store members present to each other, whoever connects.
+    /// Returns the profile of the certificate that store members present to each other, as both client and server.
     pub(super) fn store_peer(config: &PkiConfig) -> Self {
         Self {
             file: "peer-server-client".into(),
@@ -125,7 +125,7 @@ impl Profile {
         }
     }
 
-    /// The same for a witness.
+    /// Returns the profile of a witness's peer certificate, which it presents to the other store members.
     pub(super) fn witness(address: IpAddr) -> Self {
         let mut profile = Self::client("peer", "etcd-witness", None);
         profile.sans.push(address.to_string());
@@ -196,13 +196,14 @@ pub(super) fn authority(common_name: &str, now_unix_seconds: u64) -> Certificate
     params
 }
 
-/// A certificate cannot be used before it exists, so a start date protects nothing; it only locks out whoever's clock is
-/// behind the issuer's (docs/adr/0064). Not the very first second: some libraries take 0 for "not set".
+/// Moves the certificate's start date to one second after the Unix epoch. A certificate cannot be used before it exists, so a start date
+/// only locks out clients whose clock is behind the issuer's (docs/adr/0064). The very first second is avoided, because some libraries read
+/// 0 as unset.
 fn backdate(params: &mut CertificateParams) {
     params.not_before = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(1);
 }
 
-/// Valid from now (less the clocks' skew) for `lifetime`, under a random serial number.
+/// Gives the certificate a random serial number and makes it valid from now, less the allowed clock skew, for `lifetime`.
 pub(super) fn set_validity(
     params: &mut CertificateParams,
     now_unix_seconds: u64,

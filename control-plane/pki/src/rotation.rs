@@ -1,9 +1,8 @@
-//! What a change of the cluster's CA or of the service-account key makes of their files. Pure: from texts to texts.
+//! Computes the new file contents for a rotation of the cluster's CA or of the service-account key. Pure.
 //!
-//! A new CA has the subject of the old one, and a certificate of its key that the old one signed goes out with all that it
-//! issues: whoever trusts only the old CA accepts the new one's certificates at once. Both are in `ca.crt` from the first
-//! moment until the change is finished, so nothing that was issued before stops being valid, in whatever order masters,
-//! nodes and kubeconfigs take the change in.
+//! A new CA has the subject of the old one. Its key is cross-signed by the old CA, and that certificate is sent with every certificate that
+//! it issues, so clients that trust only the old CA accept them at once. Both CAs are in `ca.crt` from the start of the rotation until it
+//! is finished. Earlier certificates therefore stay valid, in whatever order masters, nodes and kubeconfigs pick up the change.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
@@ -18,17 +17,17 @@ use super::{PkiError, profile};
 
 const CA: &str = "ca.crt";
 const CA_KEY: &str = "ca.key";
-/// The new CA's key, certified by the old CA; there during a rotation.
+/// The file of the new CA's certificate as cross-signed by the old CA. It exists only during a rotation.
 pub(super) const CA_CROSS: &str = "ca-cross.crt";
-/// The old CA's key, with which the change can be reverted.
+/// The file of the old CA's key, with which a rotation can be reverted.
 const CA_FORMER_KEY: &str = "ca-former.key";
-/// CAs that are trusted no more. Tokens that are kept for ever name the cluster by them.
+/// The file of the CAs that are no longer trusted. They are kept because permanent tokens identify the cluster by them.
 pub const CA_RETIRED: &str = "ca-retired.crt";
 const TOKEN_KEY: &str = "sa.key";
 const TOKEN_PUBLIC_KEYS: &str = "sa.pub";
 pub(super) const TOKEN_FORMER_KEY: &str = "sa-former.key";
 
-/// All files, below the TLS directory, that a change may make, replace or take away.
+/// The files below the TLS directory that a rotation may create, replace or remove.
 pub const ROTATED_FILES: [&str; 8] = [
     CA,
     CA_KEY,
@@ -40,10 +39,10 @@ pub const ROTATED_FILES: [&str; 8] = [
     TOKEN_FORMER_KEY,
 ];
 
-/// The texts of [`ROTATED_FILES`] that are there, by name.
+/// The contents of those [`ROTATED_FILES`] that exist, by file name.
 pub type RotatedFiles = BTreeMap<String, String>;
 
-/// What is changed.
+/// The credential that a rotation replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rotated {
     /// The cluster's CA, which signs the certificates of API servers, clients and nodes.
@@ -52,18 +51,18 @@ pub enum Rotated {
     ServiceAccountKey,
 }
 
-/// How far.
+/// A step in the rotation of a CA or key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RotationStep {
-    /// A new one issues from now on; the old one stays valid.
+    /// A new CA or key signs from now on, and the old one stays trusted.
     Begin,
-    /// The old one issues again; the new one stays valid.
+    /// The old CA or key signs again, and the new one stays trusted.
     Revert,
-    /// Only the one that issues is valid.
+    /// Only the CA or key that currently signs stays trusted.
     Finish,
 }
 
-/// Why a step is not possible.
+/// The reason why a rotation step is not possible.
 #[derive(Debug, thiserror::Error)]
 pub enum RotationError {
     #[error("a rotation is in progress: finish or revert it first")]
@@ -78,10 +77,11 @@ pub enum RotationError {
     Pki(#[from] PkiError),
 }
 
-/// The files after the step.
+/// Returns the file contents after a rotation step.
 ///
 /// # Errors
-/// When the step is not possible now; nothing is changed then.
+///
+/// Fails if the step is not possible in the current state. Nothing is changed then.
 pub fn rotate(
     files: &RotatedFiles,
     what: Rotated,
@@ -186,14 +186,14 @@ fn issue(name: &str, source: rcgen::Error) -> PkiError {
     }
 }
 
-/// The certificates of a PEM text, each as the text it was.
+/// Splits a PEM text into its certificates, keeping the text of each unchanged.
 pub fn certificates(pem: &str) -> Vec<String> {
     const END: &str = "-----END CERTIFICATE-----";
     let parts = pem.split_inclusive(END).filter(|part| part.contains(END));
     parts.map(|part| format!("{}\n", part.trim())).collect()
 }
 
-/// Whose CA a certificate or key is, in as many digits as people compare.
+/// Returns a short ID for a certificate or key: the first 8 bytes of its SHA-256, in hexadecimal.
 pub(super) fn fingerprint(der: &[u8]) -> String {
     hex::encode(&Sha256::digest(der)[..8])
 }

@@ -1,4 +1,4 @@
-//! What the CA and the service-account key are at the moment, for people.
+//! The current state of the CA and the service-account keys, for display to users.
 
 use rustls::pki_types::CertificateDer;
 use serde::Serialize;
@@ -7,13 +7,13 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::Pki;
 use super::rotation::fingerprint;
 
-/// As [`Pki::rotation`] reports it.
+/// The trusted CAs and service-account keys, as [`Pki::rotation`] reports them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RotationStatus {
-    /// The one that signs first.
+    /// The trusted CAs, with the signing CA first.
     pub authorities: Vec<AuthorityStatus>,
-    /// The one that signs first.
+    /// The trusted service-account keys, with the signing key first.
     pub service_account_keys: Vec<TokenKeyStatus>,
 }
 
@@ -21,11 +21,11 @@ pub struct RotationStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AuthorityStatus {
-    /// The beginning of the SHA-256 of its public key, as tokens name it.
+    /// A prefix of the SHA-256 of the CA's public key, by which tokens identify the CA.
     pub id: String,
-    /// `Active` signs, `Trusted` only verifies.
+    /// The CA's state: `Active` if it signs, `Trusted` if it only verifies.
     pub state: &'static str,
-    /// The end of its validity, seconds since 1970.
+    /// The CA's expiry time, in seconds since 1970.
     pub not_after: i64,
 }
 
@@ -33,7 +33,7 @@ pub struct AuthorityStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TokenKeyStatus {
-    /// The beginning of the SHA-256 of its public half.
+    /// A prefix of the SHA-256 of the public key.
     pub id: String,
     pub state: &'static str,
 }

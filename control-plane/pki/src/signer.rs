@@ -28,7 +28,7 @@ pub enum CertificateUsage {
 }
 
 impl CertificateUsage {
-    /// By its name in the API, e.g. `client auth`; none for a usage that the cluster CA does not give.
+    /// Parses a usage by its name in the API, such as `client auth`. Returns `None` for a usage that the cluster CA does not grant.
     pub fn parse(name: &str) -> Option<Self> {
         Some(match name {
             "digital signature" => Self::DigitalSignature,
@@ -41,7 +41,7 @@ impl CertificateUsage {
     }
 }
 
-/// What is to be signed.
+/// A certificate signing request, with the parameters of the certificate to issue.
 #[derive(Clone, Debug)]
 pub struct SignRequest<'a> {
     /// PKCS#10 in PEM.
@@ -50,7 +50,7 @@ pub struct SignRequest<'a> {
     pub lifetime: Duration,
 }
 
-/// What a certificate request asks for. Its own signature has been verified.
+/// The subject and names that a certificate request asks for. The request's own signature has been verified.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CsrSummary {
     pub common_name: String,
@@ -77,7 +77,8 @@ impl Signer {
         self.authority.pem()
     }
 
-    /// Signs, and returns the certificate in PEM. Subject and names are the request's, everything else is ours.
+    /// Signs a certificate request and returns the certificate in PEM. Only the subject and names are taken from the request; the signer
+    /// sets all other fields.
     pub fn sign_client_csr(
         &self,
         request: &SignRequest<'_>,
@@ -163,7 +164,7 @@ pub fn parse_csr(pem: &[u8]) -> Result<CsrSummary, PkiError> {
     Ok(summary)
 }
 
-/// An address of a certificate: 4 or 16 bytes.
+/// Parses an IP address of a certificate, which has 4 or 16 bytes.
 pub(super) fn address(bytes: &[u8]) -> Option<IpAddr> {
     <[u8; 4]>::try_from(bytes)
         .map(IpAddr::from)

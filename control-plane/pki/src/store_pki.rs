@@ -15,12 +15,12 @@ use super::{PkiConfig, PkiError, files, tls};
 /// TLS of the store. Files are replaced before they expire, and read again by members for every connection.
 #[derive(Clone, Debug)]
 pub struct StoreTls {
-    /// Shown between members by both sides.
+    /// The certificate that both sides of a connection between store members present.
     pub peer_certificate: PathBuf,
     pub peer_key: PathBuf,
-    /// The CA that members' certificates must be of.
+    /// The CA that must have issued the members' certificates.
     pub peer_ca: PathBuf,
-    /// For clients of etcd's API: a client must present a certificate of the second CA.
+    /// The TLS configuration for serving etcd's API. Clients must present a certificate from that API's own CA, not from the members' CA.
     pub server: Arc<ServerConfig>,
 }
 
@@ -45,7 +45,7 @@ impl StorePki {
         })
     }
 
-    /// Issues what is missing, will not last, or says what is no longer so.
+    /// Issues the store's certificates that are missing, due for renewal, or have outdated contents.
     pub(super) fn renew(&self, config: &PkiConfig, now: SystemTime) -> Result<(), PkiError> {
         let Self {
             dir,

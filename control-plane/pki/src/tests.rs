@@ -1,4 +1,4 @@
-//! The certificates as a client meets them: files, renewal, and a real TLS handshake.
+//! Tests of the certificates from a client's point of view: files, renewal, and a real TLS handshake.
 
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
@@ -79,7 +79,7 @@ fn a_leaf_is_issued_again_when_old_or_out_of_date() {
 }
 
 #[test]
-fn a_renewal_that_cannot_be_written_keeps_the_old_pair_and_shows() {
+fn renewal_that_cannot_be_written_keeps_the_old_pair_and_is_reported() {
     let dir = tempfile::tempdir().expect("directory");
     let pki = Pki::load_or_create(dir.path(), &config()).expect("created");
     let before = pki.admin().expect("admin");
@@ -93,9 +93,9 @@ fn a_renewal_that_cannot_be_written_keeps_the_old_pair_and_shows() {
     assert!(pki.renew_all(due).is_ok() && pki.admin().expect("admin") != before);
 }
 
-/// Each row: the days by which the clock is wrong at one renewal after another.
+/// Each case lists the clock's error in days at successive renewals. The certificates must stay valid for a correct clock.
 #[test]
-fn no_wrong_clock_leaves_a_certificate_that_a_right_one_refuses() {
+fn certificates_issued_with_a_wrong_clock_are_valid_for_a_correct_clock() {
     let real = SystemTime::now();
     let at = |days: i64| {
         let off = Duration::from_secs(days.unsigned_abs() * 86_400);
@@ -169,7 +169,7 @@ fn an_authority_without_its_key_is_refused() {
     assert!(error.contains("ca.key is missing"), "{error}");
 }
 
-/// One connection from a client with `pair` to a server of `pki`; what the server thinks of the client.
+/// Connects to a server of `pki` with the client certificate `pair`, and returns how the server classifies the client.
 async fn connect(
     pki: &Pki,
     pair: Option<&KeyPairPem>,
@@ -225,7 +225,7 @@ async fn connect(
 }
 
 #[tokio::test]
-async fn peers_are_distinguished() {
+async fn server_classifies_peers_by_their_client_certificate() {
     let (here, elsewhere) = (
         tempfile::tempdir().expect("directory"),
         tempfile::tempdir().expect("directory"),
@@ -333,7 +333,7 @@ async fn a_running_server_shows_its_renewed_certificate() {
 }
 
 #[test]
-fn a_request_is_signed_with_its_own_names_and_our_usages() {
+fn signed_certificate_has_the_requested_names_and_the_usages_of_the_signer() {
     let dir = tempfile::tempdir().expect("directory");
     let pki = Pki::load_or_create(dir.path(), &config()).expect("created");
     let key = rcgen::KeyPair::generate().expect("key");

@@ -1,5 +1,5 @@
-//! TLS of the API's port: a serving certificate that can be replaced while it is used, and a client certificate that is
-//! only proven to belong to the peer here (who it stands for is `client_trust`'s matter).
+//! TLS of the API's port. The serving certificate can be replaced while in use. For a client certificate, this module only checks that the
+//! peer holds its key; `client_trust` decides whom it identifies.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/server/dynamiccertificates`.
 
@@ -26,7 +26,7 @@ impl LiveCertificate {
         Ok(Self(Arc::new(ArcSwap::from_pointee(certified_key(pair)?))))
     }
 
-    /// New connections get this one.
+    /// Replaces the certificate for new connections.
     pub(super) fn replace(&self, pair: &KeyPairPem) -> Result<(), PkiError> {
         self.0.store(Arc::new(certified_key(pair)?));
         Ok(())
@@ -49,7 +49,8 @@ impl ResolvesClientCert for LiveCertificate {
     }
 }
 
-/// How the API server connects to others of the cluster: trusting `roots` only, showing `identity`.
+/// Builds the TLS configuration with which the API server connects to other components of the cluster. It trusts only `roots` and presents
+/// `identity`.
 pub(super) fn client_config(
     roots: &ReloadableCaVerifier,
     identity: &LiveCertificate,
@@ -75,7 +76,7 @@ fn certified_key(pair: &KeyPairPem) -> Result<CertifiedKey, PkiError> {
     ))
 }
 
-/// The configuration of the listener; `hints` are the subjects of the authorities whose certificates are of use here.
+/// Builds the listener's TLS configuration. `hints` are the subjects of the CAs whose client certificates it accepts.
 pub(super) fn server_config(
     serving: &LiveCertificate,
     hints: Vec<Vec<u8>>,

@@ -1,5 +1,5 @@
-//! The keys of service-account tokens: EC or RSA, as their files hold them. One signs; while keys are changed, tokens of the
-//! one before it are trusted as well.
+//! The keys of service-account tokens: EC or RSA, as their files hold them. One key signs. During a rotation, tokens of the previous key
+//! are trusted as well.
 //!
 //! Upstream: `pkg/serviceaccount/jwt.go`.
 
@@ -20,11 +20,11 @@ use serde_json::Value;
 
 use super::claims::Claims;
 
-/// Tokens whose signature is remembered.
+/// The maximum number of verified tokens that are cached.
 const CACHE_LIMIT: usize = 4096;
-/// Legacy tokens whose signature is remembered.
+/// The maximum number of verified legacy tokens that are cached.
 const SIGNED_LIMIT: usize = 4096;
-/// A token's header is parsed whole before anything is verified. Real ones have about 100 bytes.
+/// The maximum size of a token's header, which is parsed before anything is verified. Real headers have about 100 bytes.
 const HEADER_BYTES_LIMIT: usize = 4096;
 
 /// Why a key cannot be used.
@@ -54,7 +54,7 @@ impl std::fmt::Debug for TokenKeys {
 
 /// Keys, and the tokens that they have verified.
 struct KeySet {
-    /// The one that signs first; never empty.
+    /// The keys, with the signing key first. There is at least one.
     keys: Vec<SigningKey>,
     verified: VerifiedTokens,
     /// Digests of legacy tokens that one of the keys has signed.
@@ -78,24 +78,26 @@ impl KeySet {
 }
 
 impl TokenKeys {
-    /// From keys in PEM, the one that signs first. Public keys only verify.
+    /// Parses keys from PEM, with the signing key first. Public keys only verify.
     ///
     /// # Errors
-    /// When one cannot be used.
+    ///
+    /// Fails if a key cannot be used.
     pub fn from_pems<T: AsRef<str>>(pems: &[T]) -> Result<Self, KeyError> {
         Ok(Self(Arc::new(ArcSwap::from_pointee(KeySet::read(pems)?))))
     }
 
-    /// From now on these are the keys.
+    /// Replaces the keys in all clones.
     ///
     /// # Errors
-    /// When one cannot be used; then nothing changes.
+    ///
+    /// Fails if a key cannot be used. Nothing changes then.
     pub fn replace<T: AsRef<str>>(&self, pems: &[T]) -> Result<(), KeyError> {
         self.0.store(Arc::new(KeySet::read(pems)?));
         Ok(())
     }
 
-    /// The public halves, each a SubjectPublicKeyInfo in DER; that of the key that signs first.
+    /// Returns the public keys, each as a SubjectPublicKeyInfo in DER, with that of the signing key first.
     pub(crate) fn public_keys(&self) -> Vec<Vec<u8>> {
         let set = self.0.load();
         set.keys.iter().map(|key| key.public.clone()).collect()
@@ -117,7 +119,7 @@ impl TokenKeys {
         self.0.load().keys[0].sign(claims)
     }
 
-    /// The claims, if one of the keys has signed the token. Remembered by the token's digest.
+    /// Returns the token's claims if one of the keys has signed it. The result is cached by the token's digest.
     pub fn open(&self, token: &str, digest: [u8; 32], now: Timestamp) -> Option<Arc<Claims>> {
         let set = self.0.load();
         let claims: Claims = set.keys.iter().find_map(|key| key.open(token))?;
@@ -126,7 +128,7 @@ impl TokenKeys {
         Some(claims)
     }
 
-    /// Whether one of the keys has signed the token, whatever it says. Remembered by the token's digest.
+    /// Returns whether one of the keys has signed the token, whatever its claims are. The result is cached by the token's digest.
     pub fn has_signed(&self, token: &str) -> bool {
         let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, token.as_bytes());
         let digest: [u8; 32] = digest.as_ref().try_into().expect("SHA-256 has 32 bytes");
@@ -177,7 +179,7 @@ impl VerifiedTokens {
 struct SigningKey {
     algorithm: Algorithm,
     header: Header,
-    /// None for a public key.
+    /// The private key for signing, or `None` if only the public key is known.
     signing: Option<EncodingKey>,
     verifying: DecodingKey,
     validation: Validation,
@@ -186,7 +188,7 @@ struct SigningKey {
 }
 
 impl SigningKey {
-    /// From PEM: PKCS#8, or PKCS#1 for RSA.
+    /// Parses a key from PEM: PKCS#8, or PKCS#1 for RSA.
     fn from_pem(pem: &str) -> Result<Self, KeyError> {
         if pem.contains("BEGIN PUBLIC KEY") {
             return Self::from_public_pem(pem);
@@ -273,7 +275,7 @@ impl SigningKey {
         Ok(jsonwebtoken::encode(&self.header, claims, key)?)
     }
 
-    /// The claims, if the signature is ours.
+    /// Returns the token's claims if this key has signed it.
     fn open<C: DeserializeOwned>(&self, token: &str) -> Option<C> {
         if token.find('.')? > HEADER_BYTES_LIMIT {
             return None;

@@ -1,4 +1,5 @@
-//! A witness's peer certificate. It has no CA's key, so it makes a request, and a master decides all that the certificate says.
+//! A witness's peer certificate. A witness has no CA key, so it sends a certificate request, and a master decides all contents of the
+//! certificate.
 
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -14,7 +15,7 @@ use super::{Pki, PkiError};
 /// A new key that has no certificate yet.
 pub struct WitnessKey {
     key: KeyPair,
-    /// PKCS#10 in PEM.
+    /// The certificate request for the key, as PKCS#10 in PEM.
     pub request: String,
 }
 

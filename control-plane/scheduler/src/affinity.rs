@@ -1,4 +1,4 @@
-//! Terms of pod affinity and anti-affinity, prepared.
+//! The terms of pod affinity and anti-affinity, parsed for matching.
 //!
 //! Upstream: `pkg/scheduler/framework/types.go`.
 
@@ -11,7 +11,7 @@ use crate::pod_info::PodInfo;
 use crate::selections::Selects;
 use crate::selector::Selector;
 
-/// The pods that one term means, and the label that says what "near" is.
+/// A parsed pod affinity term: the pods that it selects, and its topology key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Term {
     pub topology_key: String,
@@ -21,7 +21,7 @@ pub struct Term {
 }
 
 impl Term {
-    /// `namespace` is that of the pod that has the term.
+    /// Parses a pod affinity term. `namespace` is that of the pod that has the term.
     pub fn new(term: &PodAffinityTerm, namespace: &str) -> Self {
         let named = term.namespaces.iter().flatten().cloned();
         let mut namespaces: BTreeSet<String> = named.collect();
@@ -45,7 +45,7 @@ impl Term {
         there && self.selector.matches(pod.labels())
     }
 
-    /// The namespaces that are meant as they are now.
+    /// Returns the namespaces that the term currently selects.
     pub fn scope(&self, namespaces: &Namespaces) -> Scope {
         if self.namespace_selector.selects_everything() {
             return Scope::All;
@@ -62,7 +62,7 @@ impl Selects for Term {
     }
 }
 
-/// Some namespaces.
+/// A set of namespaces: all of them, or those that are named.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Scope {
     All,
@@ -82,7 +82,7 @@ impl Scope {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct WeightedTerm {
     pub term: Term,
-    /// How much it counts; negative where they want to be apart. None for what they required themselves.
+    /// The term's weight, which is negative for anti-affinity. `None` for a required affinity term.
     pub weight: Option<i64>,
 }
 

@@ -15,33 +15,33 @@ use crate::spread::Constraint;
 pub struct Args {
     pub node_affinity: NodeAffinityArgs,
     pub node_resources: NodeResourcesArgs,
-    /// What NodeResourcesBalancedAllocation balances.
+    /// The resources that NodeResourcesBalancedAllocation balances.
     pub balanced: Vec<ResourceName>,
     pub spread: SpreadArgs,
     pub pod_affinity: PodAffinityArgs,
     pub preemption: PreemptionArgs,
     pub volume_binding: VolumeBindingArgs,
     pub dynamic_resources: DynamicResourcesArgs,
-    /// The same in all profiles. The ignorable ones come last.
+    /// The extenders, which are the same in all profiles. The ignorable ones come last.
     pub extenders: Vec<Extender>,
 }
 
-/// NodeAffinity.
+/// The arguments of the NodeAffinity plugin.
 #[derive(Clone, Debug, Default)]
 pub struct NodeAffinityArgs {
-    /// Holds for every pod besides its own.
+    /// A node affinity that applies to every pod in addition to the pod's own.
     pub added: Option<NodeAffinity>,
 }
 
-/// NodeResourcesFit.
+/// The arguments of the NodeResourcesFit plugin.
 #[derive(Clone, Debug)]
 pub struct NodeResourcesArgs {
-    /// Extended resources that pods need not find free.
+    /// The extended resources that the filter does not check.
     pub ignored: Vec<String>,
-    /// The same for all resources of these domains.
+    /// The resource domains whose extended resources the filter does not check.
     pub ignored_groups: Vec<String>,
     pub strategy: Strategy,
-    /// What the strategy looks at, with weights.
+    /// The resources that the scoring strategy considers, with their weights.
     pub scored: Vec<(ResourceName, i64)>,
 }
 
@@ -50,46 +50,46 @@ pub struct NodeResourcesArgs {
 pub enum Strategy {
     LeastAllocated,
     MostAllocated,
-    /// Points of a line: percent in use, score (0 to 100).
+    /// Scores by a piecewise linear function, whose points are percent utilization and score (0 to 100).
     Ratio(Vec<(i64, i64)>),
 }
 
-/// PodTopologySpread.
+/// The arguments of the PodTopologySpread plugin.
 #[derive(Clone, Debug)]
 pub struct SpreadArgs {
-    /// For pods without constraints of their own.
+    /// The default constraints, for pods without constraints of their own.
     pub defaults: Vec<Constraint>,
-    /// Nodes without some of the labels are still ranked by the others.
+    /// Whether nodes that lack some of the topology labels are still scored by the labels that they have.
     pub some_labels_suffice: bool,
 }
 
-/// InterPodAffinity.
+/// The arguments of the InterPodAffinity plugin.
 #[derive(Clone, Debug)]
 pub struct PodAffinityArgs {
-    /// What a required term of a pod on a node weighs for the pods that it means.
+    /// The weight that an existing pod's required affinity term adds to the score of an incoming pod that it selects.
     pub hard_weight: i64,
-    /// Pods without preferences of their own are placed without regard to those of others.
+    /// Whether the preferred terms of existing pods are ignored for an incoming pod that has no preferred terms itself.
     pub ignores_wishes_of_others: bool,
 }
 
-/// DefaultPreemption.
+/// The arguments of the DefaultPreemption plugin.
 #[derive(Clone, Debug)]
 pub struct PreemptionArgs {
     pub min_candidate_nodes_percentage: usize,
     pub min_candidate_nodes_absolute: usize,
 }
 
-/// VolumeBinding.
+/// The arguments of the VolumeBinding plugin.
 #[derive(Clone, Debug)]
 pub struct VolumeBindingArgs {
     /// How long a pod's volumes may take to be bound.
     pub bind_timeout: Duration,
 }
 
-/// DynamicResources.
+/// The arguments of the DynamicResources plugin.
 #[derive(Clone, Debug)]
 pub struct DynamicResourcesArgs {
-    /// Limits the search for one pod's devices; zero does not.
+    /// The time limit of the search for one pod's devices. Zero means no limit.
     pub filter_timeout: Duration,
     /// How long a driver may take to attach a device with binding conditions.
     pub binding_timeout: Duration,

@@ -49,7 +49,7 @@ impl Shared {
         drop(permit);
     }
 
-    /// Runs the tasks one after the other. An error without a message: the pod is gone, or the term of leadership is over.
+    /// Runs the pre-bind tasks in order. `Err(None)` means that the pod is gone or this scheduler has lost leadership.
     async fn prepare(
         &self,
         pod: &PodInfo,
@@ -77,7 +77,7 @@ impl Shared {
         done.map_or(Err(None), |done| done.map_err(Some))
     }
 
-    /// What is used for this pod.
+    /// Returns the handle of the pod's scheduler profile.
     pub fn handle_for(&self, pod: &PodInfo) -> &Handle {
         let name = pod.spec().and_then(|s| s.scheduler_name.as_deref());
         let own = self.by_profile.get(name.unwrap_or(DEFAULT_NAME));
@@ -132,7 +132,7 @@ impl Shared {
         }
     }
 
-    /// The pod is not on the node that was chosen for it.
+    /// Undoes the assumption that the pod is on the node that was chosen for it.
     fn forget_pod(&self, state: &mut State, pod: &PodInfo, node: &str) {
         state.change(|state| {
             state.forget(pod, node);
@@ -153,7 +153,7 @@ impl Shared {
         });
     }
 
-    /// Something went wrong after the decision: it is reported, and the pod is tried again.
+    /// Handles a failure after a node was chosen: reports it, and retries the pod.
     async fn failed(self: &Arc<Self>, waiting: Waiting, node: &str, message: String) {
         tracing::debug!(pod = %waiting.pod.key, node, "failed to bind the pod: {message}");
         let pod = self.still_waiting(&waiting.pod).map(PodInfo::new);
@@ -164,7 +164,7 @@ impl Shared {
         }
     }
 
-    /// Takes the pod back into the queue, as it is now, if it still waits.
+    /// Requeues the latest version of the pod with backoff, if it is still unscheduled.
     fn try_again(self: &Arc<Self>, mut waiting: Waiting, node: &str) {
         let node = node.to_owned();
         self.update("Pod", waiting.pod.key.clone(), move |shared, state| {
@@ -181,8 +181,8 @@ impl Shared {
         self.still_waiting(pod).is_some()
     }
 
-    /// The pod's newest form, if it still waits for a node. Asked under the state's lock: a deletion that is not seen here
-    /// yet takes the pod out of the queue afterwards.
+    /// Returns the latest version of the pod if it is still unscheduled. Call it under the state's lock, so that a deletion not yet seen
+    /// here removes the pod from the queue afterwards.
     fn still_waiting(&self, pod: &PodInfo) -> Option<Arc<Pod>> {
         let now = self.pods.get(&pod.key)?;
         let waits = now.metadata.uid.as_deref() == Some(&pod.uid)

@@ -1,6 +1,6 @@
-//! The cluster as the scheduler believes it to be: nodes, pods on them, and pods just placed but not yet confirmed.
+//! The scheduler's cache of the cluster: nodes, the pods on them, and assumed pods whose binding is not yet confirmed.
 //!
-//! Pure bookkeeping without I/O; the scheduler feeds it from informers and asks it for decisions.
+//! It is pure bookkeeping without I/O. The scheduler feeds it from informers and asks it for decisions.
 //!
 //! Upstream: `pkg/scheduler/backend/cache`.
 
@@ -29,7 +29,7 @@ use crate::workloads::Workloads;
 /// A pod and the name of the node that it is counted on.
 type Placed = (Arc<PodInfo>, String);
 
-/// A pod and its node in the index of labels, where it is known by its address.
+/// A pod and its node in the label index. Entries are identified by the pod's pointer address.
 #[derive(Clone, Debug)]
 struct Indexed(Arc<PodInfo>, NodeId);
 
@@ -53,7 +53,7 @@ impl PartialEq for Indexed {
 
 impl Eq for Indexed {}
 
-/// Nodes, each with its pods, and what plugins know besides.
+/// The scheduler's view of the cluster: the nodes with their pods, and the other state that plugins need.
 #[derive(Debug, Default)]
 pub struct Cluster {
     nodes: Vec<NodeInfo>,
@@ -61,7 +61,7 @@ pub struct Cluster {
     by_id: HashMap<NodeId, usize>,
     /// Nodes that do not exist (any more, or yet) but have pods.
     lost: HashMap<String, NodeInfo>,
-    /// Indexes into `nodes` in the order in which they are looked at; empty when nodes have come, gone or moved since.
+    /// Indexes into `nodes`, in the order in which nodes are evaluated. It is cleared when nodes are added, removed or moved.
     order: Vec<usize>,
     /// Where each pod is counted, by namespace and name.
     placed: HashMap<String, HashMap<String, Placed>>,
@@ -79,7 +79,7 @@ pub struct Cluster {
     pub nominated: Nominator,
     pub budgets: Budgets,
     pub priorities: Priorities,
-    /// Waiting pods that the change in progress may help, and only these, with what happened.
+    /// The waiting pods that the change being applied may make schedulable, each with its events. No other pods are woken.
     pub woken: Vec<(ObjectKey, ClusterEvents)>,
 }
 
@@ -88,7 +88,7 @@ impl Cluster {
         self.nodes.iter()
     }
 
-    /// Settles the order in which nodes are looked at: round-robin over the zones.
+    /// Computes the order in which nodes are evaluated: round-robin over the zones.
     pub fn arrange(&mut self) {
         if self.order.len() == self.nodes.len() {
             return;
@@ -108,7 +108,7 @@ impl Cluster {
         self.order = rounds.into_iter().map(|(_, at)| at).collect();
     }
 
-    /// All nodes, in an order that begins with another one for another `start`.
+    /// Iterates over all nodes in evaluation order, beginning at position `start` and wrapping around.
     pub fn nodes_from(&self, start: usize) -> impl Iterator<Item = &NodeInfo> {
         debug_assert_eq!(self.order.len(), self.nodes.len(), "not arranged");
         let (first, last) = self.order.split_at(start % self.order.len().max(1));
@@ -141,12 +141,12 @@ impl Cluster {
         self.node(node)
     }
 
-    /// Another number after each change of a node or its pods.
+    /// Returns a number that changes whenever a node or its pods change.
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// Something has changed on which the cached results for every node depend.
+    /// Invalidates the cached results for every node, after a change that affects all of them.
     pub fn invalidate_nodes(&mut self) {
         self.version += 1;
         self.nodes
@@ -154,7 +154,7 @@ impl Cluster {
             .for_each(|node| node.version = self.version);
     }
 
-    /// The domains of a label.
+    /// Returns the topology domains of the node label `key`.
     pub fn topology(&self, key: &str) -> Arc<Topology> {
         let mut indexes = self.indexes.borrow_mut();
         if let Some(topology) = indexes.topologies.get(key) {
@@ -194,7 +194,7 @@ impl Cluster {
         counts
     }
 
-    /// Required anti-affinity of pods on nodes that keeps this pod away, with the nodes that have such pods.
+    /// Returns the required anti-affinity terms of existing pods that select `pod`, each with the number of such pods per node.
     pub fn against(&self, pod: &PodInfo) -> Vec<(Term, Arc<Counts>)> {
         let indexes = self.indexes.borrow();
         let terms = indexes.anti_affinity.candidates(pod.labels());
@@ -255,7 +255,7 @@ impl Cluster {
         NodeInfo::new(name, id)
     }
 
-    /// The node is gone; its pods are still counted until they go as well.
+    /// Removes a deleted node. Its pods are still counted until they are deleted as well.
     pub fn remove_node(&mut self, name: &str) {
         let Some(at) = self.by_name.remove(name) else {
             return;
@@ -302,7 +302,7 @@ impl Cluster {
         info.version = self.version;
     }
 
-    /// Returns whether the pod was counted anywhere.
+    /// Removes the pod from its node, and returns whether it was counted on any.
     pub fn remove_pod(&mut self, key: &ObjectKey) -> bool {
         let Some(there) = self.placed.get_mut(&key.namespace) else {
             return false;

@@ -1,4 +1,4 @@
-//! What the scheduler learns from changes of nodes and pods.
+//! Updates the scheduler's state when nodes and pods change.
 //!
 //! Upstream: `pkg/scheduler/eventhandlers.go`.
 
@@ -15,7 +15,7 @@ use crate::resources::pod_requests;
 use crate::scheduler::Shared;
 use crate::state::State;
 
-/// What changed of all that plugins look at.
+/// Returns the cluster events that a node's change causes, considering only what plugins read.
 fn node_events(old: Option<&Node>, new: &Node) -> ClusterEvents {
     let Some(old) = old else {
         return ClusterEvents::NODE;
@@ -102,7 +102,7 @@ impl Shared {
         }
     }
 
-    /// Ends what is done for the pod before it is bound.
+    /// Cancels the pre-bind work that is in progress for the pod.
     fn give_up(&self, pod: &Pod) {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         if let Some(end) = self.ends.lock().get(uid) {
@@ -164,7 +164,7 @@ impl Shared {
         });
     }
 
-    /// The pod's age counts in preemption.
+    /// Records the pod's start time in the cache, because preemption considers its age.
     fn pod_started(&self, state: &mut State, old: Option<&Pod>, new: &Pod) {
         let Some(time) = start_time(new).filter(|_| old.and_then(start_time).is_none()) else {
             return;

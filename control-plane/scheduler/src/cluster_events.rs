@@ -14,15 +14,15 @@ impl ClusterEvents {
     /// A node's taints or its `unschedulable` changed.
     pub const NODE_TAINTS: Self = Self(1 << 2);
     pub const NODE_ALLOCATABLE: Self = Self(1 << 3);
-    /// Any of these.
+    /// Any event of a node: it was added, or its labels, taints or allocatable resources changed.
     pub const NODE: Self = Self(0b1111);
-    /// A pod left a node, or takes less of it.
+    /// A pod left a node, or now requests less of it.
     pub const POD_DELETED: Self = Self(1 << 4);
-    /// A pod came to a node.
+    /// A pod was assigned to a node.
     pub const POD_ASSIGNED: Self = Self(1 << 5);
     /// The labels of a pod on a node changed.
     pub const POD_LABELS: Self = Self(1 << 6);
-    /// A claim, volume, storage class, or what a node or driver can do with volumes, changed.
+    /// A claim, a volume, a storage class, or the volume capabilities of a node or driver changed.
     pub const STORAGE: Self = Self(1 << 7);
     /// The labels of a namespace changed.
     pub const NAMESPACE: Self = Self(1 << 8);
@@ -39,7 +39,7 @@ impl ClusterEvents {
         self.0 & other.0 != 0
     }
 
-    /// The name of the first of them in metrics.
+    /// Returns the metrics label of the first event in the set.
     pub fn label(self) -> &'static str {
         const LABELS: [&str; 11] = [
             "NodeAdd",

@@ -1,7 +1,7 @@
 //! Upstream's configuration file of the scheduler (`KubeSchedulerConfiguration`, version v1).
 //!
-//! What it says about profiles, plugins, their settings, extenders and the backoff holds. What concerns a scheduler that is a process
-//! of its own (its kubeconfig, its leader election) has no use here; a warning says so.
+//! Its profiles, plugins, plugin arguments, extenders and backoff take effect. Settings for a scheduler that runs as a separate process
+//! (its kubeconfig, its leader election) are ignored with a warning.
 //!
 //! Upstream: `pkg/scheduler/apis/config`.
 
@@ -23,12 +23,12 @@ use crate::queue::Backoff;
 const API_VERSION: &str = "kubescheduler.config.k8s.io/v1";
 const KIND: &str = "KubeSchedulerConfiguration";
 
-/// How the scheduler works. The default is upstream's.
+/// The scheduler's configuration. The default matches upstream's.
 #[derive(Clone, Default)]
 pub struct Configuration {
     pub(crate) profiles: Profiles,
     pub(crate) backoff: Backoff,
-    /// What of the file has no effect.
+    /// Warnings about the settings in the file that have no effect.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -39,7 +39,7 @@ impl std::fmt::Debug for Configuration {
     }
 }
 
-/// Why a file cannot be used: its fields, what is wrong with each, and what would be right.
+/// The reason why a scheduler configuration file cannot be used. It names the invalid fields, and what would be valid.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigurationError {
     /// The text is not YAML of the right shape.

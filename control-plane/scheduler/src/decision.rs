@@ -14,9 +14,9 @@ use crate::node_info::NodeInfo;
 use crate::profile::Profile;
 use crate::ranking;
 
-/// Clusters up to this size are looked at whole.
+/// The number of nodes up to which all nodes of a cluster are evaluated for each pod.
 const MIN_FEASIBLE_NODES: usize = 100;
-/// An extender does not say what would change its mind.
+/// The events that requeue a pod that an extender rejected. The set is fixed, because extenders give no queueing hints.
 const EXTENDER_EVENTS: ClusterEvents = ClusterEvents::NODE
     .or(ClusterEvents::POD_DELETED)
     .or(ClusterEvents::POD_ASSIGNED)
@@ -24,19 +24,18 @@ const EXTENDER_EVENTS: ClusterEvents = ClusterEvents::NODE
     .or(ClusterEvents::STORAGE)
     .or(ClusterEvents::DEVICES);
 
-/// What becomes of a pod that no node took.
+/// The outcome of a scheduling attempt that found no feasible node.
 #[derive(Default)]
 pub struct Failure {
     pub error: FitError,
     /// The nominated node; an empty name clears the nomination.
     pub nominated: Option<String>,
-    /// Evicts the victims, or deallocates a claim.
+    /// The task that evicts the preemption victims or deallocates a claim, if any.
     pub task: Option<Task>,
 }
 
-/// Finds the best node for the pod. `start` rotates the order in which nodes are looked at, so that each of them is
-/// chosen at times: among equals, and in a large cluster, where not every node is looked at for every pod. Returns the next start with
-/// the node.
+/// Finds the best node for the pod, and returns it with the next `start`. `start` rotates the order in which nodes are evaluated, so that
+/// every node gets its turn: among equal scores, and in a large cluster, where not every node is evaluated for every pod.
 pub fn schedule(
     cycle: Cycle<'_>,
     profile: &Profile,
@@ -121,8 +120,8 @@ fn num_feasible_nodes_to_find(total: usize, percentage: Option<usize>) -> usize 
     (total * percentage.unwrap_or_else(adapted) / 100).max(MIN_FEASIBLE_NODES)
 }
 
-/// A copy of the node with the pods that are nominated for it and are not less important; none where there are
-/// no such pods.
+/// Returns a copy of the node that includes the pods of equal or higher priority that are nominated for it, or `None` if there are no such
+/// pods.
 fn with_nominated_pods(cycle: Cycle<'_>, node: &NodeInfo) -> Option<NodeInfo> {
     let ahead = cycle.cluster.nominated.ahead_of(cycle.pod, &node.name);
     if ahead.is_empty() {
@@ -133,8 +132,7 @@ fn with_nominated_pods(cycle: Cycle<'_>, node: &NodeInfo) -> Option<NodeInfo> {
     Some(trial)
 }
 
-/// Why the node does not take the pod together with those that are nominated for it, or alone. The node may be a
-/// trial copy.
+/// Returns why the node rejects the pod, either with the pods nominated for it or without them. The node may be a trial copy.
 pub fn rejection_of(
     cycle: Cycle<'_>,
     filters: &Filters<'_>,
@@ -159,7 +157,8 @@ fn fits(
                 .is_none_or(|trial| filters.rejection(&trial).is_none()))
 }
 
-/// The nodes that filters and extenders accept, and how many nodes were looked at. A nominated node is tried alone first.
+/// Returns the nodes that filters and extenders accept, and the number of nodes evaluated. The pod's nominated node is tried first, on its
+/// own.
 fn find_nodes<'a>(
     cycle: Cycle<'a>,
     profile: &Profile,
@@ -190,7 +189,7 @@ fn find_nodes<'a>(
     Ok((extended(feasible)?, examined))
 }
 
-/// Looks at nodes until enough of them fit; returns these, and how many it has looked at.
+/// Evaluates nodes until enough of them fit. Returns the feasible nodes and the number of nodes evaluated.
 fn feasible_nodes<'a>(
     cycle: Cycle<'a>,
     profile: &Profile,
@@ -219,7 +218,7 @@ fn feasible_nodes<'a>(
     (feasible, examined)
 }
 
-/// Asks again why each node rejected.
+/// Runs the filters again to record in `diagnosis` why each node rejected the pod.
 fn explain<'a>(cycle: Cycle<'a>, filters: &Filters<'a>, diagnosis: &mut Diagnosis<'a>) {
     let mut ask = |node: &'a NodeInfo| {
         if let Some(rejected) = rejection_of(cycle, filters, node) {
@@ -240,7 +239,7 @@ fn explain<'a>(cycle: Cycle<'a>, filters: &Filters<'a>, diagnosis: &mut Diagnosi
     }
 }
 
-/// No node took the pod: PostFilter plugins may deallocate its claims, or preempt others.
+/// Runs the PostFilter plugins for a pod that fits on no node. They may deallocate its claims or preempt other pods.
 fn run_post_filters<'a>(
     cycle: Cycle<'a>,
     profile: &Profile,

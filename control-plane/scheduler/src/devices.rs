@@ -1,6 +1,6 @@
-//! What the scheduler knows of dynamic resource allocation: devices on offer, claims, and who waits for which claim.
+//! The scheduler's state for dynamic resource allocation: the available devices, the claims, and the pods that wait for each claim.
 //!
-//! `inventory` has slices and classes, `claims` what is allocated or about to be, and `allocator` finds devices for claims
+//! `inventory` has the slices and classes, `claims` has the completed and in-flight allocations, and `allocator` finds devices for claims
 //! on one node. All of it is pure, and empty in a cluster without devices.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/dynamicresources/dra_manager.go`.
@@ -33,12 +33,12 @@ use crate::changes::node_of;
 use crate::cluster_events::ClusterEvents;
 use crate::event_handlers::EventHandlers;
 
-/// See the module.
+/// The scheduler's state for dynamic resource allocation: the available devices, the claims, and the pods that wait for them.
 #[derive(Debug, Default)]
 pub struct Devices {
     pub inventory: inventory::Inventory,
     pub claims: claims::Claims,
-    /// Pods without a node, by the claims that they name. A generated claim names its pod.
+    /// The unscheduled pods, by the claims that they refer to. A claim generated from a template refers to its pod itself.
     waiters: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
 }
 

@@ -11,35 +11,35 @@ use crate::fit_error::FitError;
 use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
 
-/// Equivalence classes that are cached.
+/// The maximum number of equivalence classes that are cached.
 const CLASSES_LIMIT: usize = 16;
-/// Scores that are remembered for a node.
+/// The maximum number of plugin scores that are cached for a node.
 pub const SCORES_LIMIT: usize = 4;
 
 /// Scores of one node, in the order of the profile's plugins.
 pub type Scores = [i64; SCORES_LIMIT];
 
-/// See the module.
+/// Caches the filter and score results of node-local plugins for classes of equivalent pods.
 #[derive(Default)]
 pub struct EquivalenceCache {
-    /// The one used last is at the end.
+    /// The cached equivalence classes, with the most recently used last.
     classes: Vec<EquivalenceClass>,
-    /// For the pod that is looked at now, if it is like no other.
+    /// The temporary class of the current pod, if its results are not cached.
     once: Option<EquivalenceClass>,
 }
 
 /// The cached results for pods that are equivalent.
 pub struct EquivalenceClass {
-    /// One of them.
+    /// A representative pod of the class.
     pod: Arc<PodInfo>,
     args: Arc<Args>,
-    /// By the number of the node. None where nothing is remembered.
+    /// The cached results, indexed by node ID. `None` if this class caches nothing.
     nodes: Option<Vec<CachedResult>>,
-    /// Why no node took such a pod, with the version of the cluster that this is true of.
+    /// The reason why no node fit such a pod, with the cluster version for which it holds.
     fit_error: Option<(u64, FitError)>,
 }
 
-/// The results for one node at one version.
+/// The cached filter and score results for one version of one node.
 #[derive(Clone, Copy, Default)]
 struct CachedResult {
     version: u64,
@@ -51,7 +51,7 @@ fn node_affinity(spec: &PodSpec) -> Option<&NodeAffinity> {
     spec.affinity.as_ref()?.node_affinity.as_ref()
 }
 
-/// Whether neither such a plugin nor preemption can tell the pods apart.
+/// Returns whether the pods are indistinguishable to node-local plugins and to preemption.
 fn are_equivalent(a: &PodInfo, b: &PodInfo) -> bool {
     let (Some(x), Some(y)) = (a.spec(), b.spec()) else {
         return false;
@@ -68,7 +68,7 @@ fn are_equivalent(a: &PodInfo, b: &PodInfo) -> bool {
 }
 
 impl EquivalenceCache {
-    /// What is known for pods like this one.
+    /// Returns the pod's equivalence class with its cached results.
     pub fn class(&mut self, pod: &Arc<PodInfo>, args: &Arc<Args>) -> &mut EquivalenceClass {
         let is_it =
             |c: &EquivalenceClass| Arc::ptr_eq(&c.args, args) && are_equivalent(&c.pod, pod);
@@ -85,7 +85,7 @@ impl EquivalenceCache {
         self.classes.last_mut().expect("it is the last now")
     }
 
-    /// For a pod that names its nodes: others name other ones, and nothing is gained by remembering.
+    /// Returns a class that caches nothing, for a pod that names its nodes. Other pods name other nodes, so caching would gain nothing.
     pub fn uncached(&mut self, pod: &Arc<PodInfo>, args: &Arc<Args>) -> &mut EquivalenceClass {
         self.once.insert(EquivalenceClass::new(pod, args, None))
     }
@@ -101,7 +101,7 @@ impl EquivalenceClass {
         }
     }
 
-    /// Why no node takes such a pod, if the cluster is still as it was when that was found out.
+    /// Returns the cached reason why no node fits such a pod, if the cluster has not changed since.
     pub fn fit_error(&self, cluster: &Cluster) -> Option<&FitError> {
         let known = self.fit_error.as_ref();
         known.and_then(|(version, error)| (*version == cluster.version()).then_some(error))
@@ -111,7 +111,7 @@ impl EquivalenceClass {
         self.fit_error = Some((cluster.version(), error.clone()));
     }
 
-    /// Whether the node would take such a pod; `compute` is asked where that is not known.
+    /// Returns whether such a pod fits on the node, calling `compute` on a cache miss.
     pub fn fits(&mut self, node: &NodeInfo, compute: impl FnOnce() -> bool) -> bool {
         let Some(nodes) = &mut self.nodes else {
             return compute();
@@ -131,7 +131,7 @@ impl EquivalenceClass {
         cached.fits
     }
 
-    /// The node's scores; it has been asked whether it [`fits`](Self::fits).
+    /// Returns the node's scores, calling `compute` on a cache miss. [`fits`](Self::fits) must have been called for the node first.
     pub fn scores(&mut self, node: &NodeInfo, compute: impl FnOnce() -> Scores) -> Scores {
         match &mut self.nodes {
             Some(nodes) => *nodes[node.id as usize].scores.get_or_insert_with(compute),

@@ -1,4 +1,4 @@
-//! How other kinds than nodes and pods come into the scheduler's cache.
+//! Feeds kinds other than nodes and pods into the scheduler's cache.
 //!
 //! Upstream: `pkg/scheduler/eventhandlers.go`.
 
@@ -12,7 +12,7 @@ use crate::cluster_events::ClusterEvents;
 use crate::scheduler::Shared;
 use crate::{devices, namespaces, preemption, storage, workloads};
 
-/// What is watched. Nothing is scheduled before all of it has synced.
+/// The functions that register the scheduler's watches. Nothing is scheduled until all watches have synced.
 static WATCHED: &[fn(&mut EventHandlers)] = &[
     namespaces::watch,
     workloads::watch,
@@ -21,7 +21,7 @@ static WATCHED: &[fn(&mut EventHandlers)] = &[
     preemption::watch,
 ];
 
-/// Hands changes into the cluster.
+/// The informer handlers that apply changes to the scheduler's cache of the cluster.
 pub struct EventHandlers {
     shared: Arc<Shared>,
     synced: Vec<BoxFuture<'static, ()>>,
@@ -38,8 +38,8 @@ impl EventHandlers {
         async { drop(futures::future::join_all(handlers.synced).await) }
     }
 
-    /// `apply` is called between decisions for each object that is there and for each change. It returns which
-    /// waiting pods the change may help.
+    /// Watches the kind `K`. `apply` is called between decisions for each existing object and each change, and returns the events that wake
+    /// waiting pods.
     pub fn watch<K: Kind>(
         &mut self,
         apply: impl Fn(&mut Cluster, &Change<K>) -> ClusterEvents + Send + Sync + 'static,
@@ -47,7 +47,7 @@ impl EventHandlers {
         self.watch_filtered(|_| true, apply);
     }
 
-    /// Leaves out the changes that do not matter.
+    /// Like `watch`, but skips the changes for which `matters` returns `false`.
     pub fn watch_filtered<K: Kind>(
         &mut self,
         matters: fn(&Change<K>) -> bool,

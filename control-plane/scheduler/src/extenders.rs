@@ -31,16 +31,16 @@ const MAX_EXTENDER_SCORE: i64 = 10;
 
 #[derive(Clone, Debug)]
 pub struct Extender {
-    /// Its `urlPrefix`.
+    /// The extender's `urlPrefix`, which serves as its name.
     pub name: String,
     pub client: ExtenderClient,
     pub verbs: Verbs,
     pub weight: i64,
-    /// It knows the nodes, and gets only their names.
+    /// Whether the extender caches the nodes itself, and so is sent only their names.
     pub has_node_cache: bool,
-    /// If there are any, it is called only for pods that request one of them.
+    /// The resources that the extender manages. If there are any, it is called only for pods that request one of them.
     pub managed_resources: Vec<String>,
-    /// Its errors do not fail the pod's attempt.
+    /// Whether the extender's errors are ignored instead of failing the pod's scheduling attempt.
     pub is_ignorable: bool,
 }
 
@@ -61,7 +61,7 @@ pub enum ExtenderError {
         verb: String,
         source: CallError,
     },
-    /// The extender's own message.
+    /// The extender reported an error with this message.
     #[error("{0}")]
     Reported(String),
     #[error("extender {0:?} returned the node {1:?}, which was not in the request")]
@@ -95,6 +95,8 @@ pub fn may_reject(cycle: Cycle<'_>) -> bool {
     filters.next().is_some() || reviewers.next().is_some()
 }
 
+/// Filters the nodes through the extenders that apply to the pod.
+///
 /// Upstream: `findNodesThatPassExtenders`.
 pub fn filter<'a>(
     cycle: Cycle<'a>,
@@ -167,7 +169,7 @@ pub fn review_victims<'a>(
     Ok(candidates)
 }
 
-/// Has an extender bind the pod. False if that is left to the scheduler.
+/// Asks an extender to bind the pod. Returns `false` if no extender does, and the scheduler must bind it.
 pub async fn bind(args: &Args, pod: &PodInfo, node: &str) -> Result<bool, ExtenderError> {
     let Some((extender, verb)) = called_for(args, pod, |verbs| &verbs.bind).next() else {
         return Ok(false);
@@ -207,7 +209,7 @@ impl Extender {
             })
     }
 
-    /// None for the error of an ignorable extender.
+    /// Converts an error to `Ok(None)` if this extender is ignorable.
     fn unless_ignored<T>(
         &self,
         outcome: Result<T, ExtenderError>,

@@ -1,4 +1,4 @@
-//! Pods that no node took: they go back into the queue, and their users learn why.
+//! Handles pods that fit on no node: they return to the queue, and the reason is reported to their users.
 //!
 //! Upstream: `pkg/scheduler/schedule_one.go`.
 
@@ -14,7 +14,7 @@ use crate::decision::Failure;
 use crate::pod_info::PodInfo;
 use crate::scheduler::Shared;
 
-/// Events may not say more than this (in bytes).
+/// The maximum length of an event's message, in bytes.
 const EVENT_LIMIT: usize = 1024;
 
 impl Shared {
@@ -54,7 +54,7 @@ impl Shared {
         }
     }
 
-    /// An event, and the pod's condition. A node's name nominates it, an empty one ends a nomination.
+    /// Reports a failed attempt with an event and the pod's condition. `nominated` sets the nominated node, and an empty name clears it.
     pub async fn record_failure(
         &self,
         pod: &PodInfo,
@@ -92,7 +92,7 @@ fn shorten(message: &str) -> String {
     format!("{} ...", &message[..end.unwrap_or(0)])
 }
 
-/// None where the pod says all of it already.
+/// Builds the status patch that reports a failed attempt. Returns `None` if the pod's status already says the same.
 fn status_patch(
     pod: &Pod,
     reason: &str,

@@ -14,13 +14,13 @@ use crate::profile::Profile;
 /// The filters that apply to one pod.
 #[derive(Default)]
 pub struct Filters<'a> {
-    /// Those that look at nothing but the pod and one node come first.
+    /// The prepared filters. Node-local filters, which read only the pod and one node, come first.
     rows: Vec<(&'static Filter, NodeFilter<'a>)>,
-    /// How many of these there are.
+    /// The number of node-local filters at the start of `rows`.
     local: usize,
-    /// Where given, only these nodes come into question.
+    /// If set, the only nodes that can be feasible.
     pub only: Option<BTreeSet<String>>,
-    /// The filters that narrowed the nodes.
+    /// The names of the filters whose PreFilter restricted the set of nodes.
     pub narrowed_by: BTreeSet<&'static str>,
     aborts: Vec<(&'static str, Abort)>,
 }
@@ -33,7 +33,7 @@ pub struct PluginRejection {
 }
 
 impl<'a> Filters<'a> {
-    /// Fails where a filter rejects the pod as a whole.
+    /// Prepares the profile's filters for the pod (PreFilter). Fails if a filter rejects the pod regardless of the node.
     pub fn prepare(cycle: Cycle<'a>, profile: &Profile) -> Result<Self, PluginRejection> {
         let mut filters = Self::default();
         for by in &profile.filters {
@@ -60,7 +60,7 @@ impl<'a> Filters<'a> {
         Ok(filters)
     }
 
-    /// The error of a filter that could not look at a node.
+    /// Returns the error of a filter that failed to evaluate a node, if any.
     pub fn error(&self) -> Option<String> {
         let mut aborts = self.aborts.iter();
         aborts.find_map(|(name, abort)| {
@@ -80,35 +80,35 @@ impl<'a> Filters<'a> {
         self.rows.iter().find_map(rejected)
     }
 
-    /// Whether the filters let the node pass that look at nothing but the pod and the node.
+    /// Returns whether the node passes the node-local filters, which read only the pod and the node.
     pub fn local_pass(&self, node: &NodeInfo) -> bool {
         let mut rows = self.rows[..self.local].iter();
         rows.all(|(_, check)| check(node).is_ok())
     }
 
-    /// Whether no other filter applies.
+    /// Returns whether only node-local filters apply to the pod.
     pub fn are_local(&self) -> bool {
         self.local == self.rows.len() && self.only.is_none()
     }
 
-    /// Whether all other filters let the node pass.
+    /// Returns whether the node passes all filters that are not node-local.
     pub fn others_pass(&self, node: &NodeInfo) -> bool {
         let mut rows = self.rows[self.local..].iter();
         rows.all(|(_, check)| check(node).is_ok())
     }
 }
 
-/// Why no node took a pod.
+/// The reasons why each node rejected a pod.
 #[derive(Default)]
 pub struct Diagnosis<'a> {
     pub nodes: Vec<(&'a NodeInfo, Rejection)>,
-    /// Goes for every node that is not listed.
+    /// The rejection that applies to every node that is not listed individually.
     pub others: Option<Rejection>,
-    /// Nodes in the cluster.
+    /// The number of nodes in the cluster.
     pub total: usize,
-    /// The filters that rejected.
+    /// The names of the filters that rejected the pod.
     pub by: BTreeSet<&'static str>,
-    /// What may help.
+    /// The cluster events that may make the pod schedulable.
     pub events: ClusterEvents,
 }
 
@@ -123,7 +123,7 @@ impl<'a> Diagnosis<'a> {
         self.events = self.events.or((by.events)(pod));
     }
 
-    /// The nodes that could take the pod without some of their pods.
+    /// Returns the nodes on which preemption could make room for the pod.
     pub fn candidates(&self) -> impl Iterator<Item = &'a NodeInfo> {
         let helped = self
             .nodes

@@ -14,17 +14,17 @@ use crate::pod_info::PodInfo;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FitError {
     pub nodes: usize,
-    /// Why the pod was rejected as a whole; no node was looked at.
+    /// The reason why the pod was rejected before any node was evaluated, if it was.
     pub whole: Option<Box<str>>,
-    /// A filter's error, which ended the search: the whole message.
+    /// The error of a filter that aborted the search. If set, it is the whole message.
     pub aborted: Option<Box<str>>,
     /// How many nodes gave each reason.
     pub reasons: BTreeMap<Reason, usize>,
-    /// The result of preemption and deallocation.
+    /// The message of the PostFilter plugins (preemption and deallocation).
     pub post_filter: String,
-    /// The filters that rejected.
+    /// The names of the filters that rejected the pod.
     pub unschedulable_plugins: BTreeSet<&'static str>,
-    /// What may help.
+    /// The cluster events that may make the pod schedulable.
     pub events: ClusterEvents,
 }
 
@@ -61,7 +61,7 @@ impl FitError {
         }
     }
 
-    /// The node that was chosen could not be reserved.
+    /// Builds the error for a pod whose chosen node the Reserve plugin `by` rejected.
     pub fn of_reservation(pod: &PodInfo, by: &'static str, rejection: Rejection) -> Self {
         let row = FILTERS.iter().find(|row| row.name == by);
         Self {

@@ -26,7 +26,7 @@ use crate::pod_info::PodInfo;
 /// The highest score that a plugin gives a node before weighting.
 pub const MAX_SCORE: i64 = 100;
 
-/// All that a plugin may know while it decides about a pod.
+/// The context of one scheduling cycle: the pod, the cluster and the plugin arguments.
 #[derive(Clone, Copy)]
 pub struct Cycle<'a> {
     pub pod: &'a Arc<PodInfo>,
@@ -35,15 +35,15 @@ pub struct Cycle<'a> {
     pub args: &'a Args,
 }
 
-/// Why a node cannot take a pod, in the words that users see counted.
+/// A reason why a node rejects a pod. The failure message counts the nodes per reason.
 pub type Reason = Cow<'static, str>;
 
 /// Why a filter rejects a node, or the pod as a whole.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection {
-    /// At least one.
+    /// The reasons for the rejection. There is at least one.
     pub reasons: Vec<Reason>,
-    /// Whether the node could take the pod without some of the pods that it has.
+    /// Whether preempting some of the node's pods could make the pod fit.
     pub resolvable: bool,
 }
 
@@ -65,7 +65,7 @@ impl Rejection {
     }
 }
 
-/// Looks at one node, which may be a trial copy: see [`NodeInfo::changes`].
+/// A prepared filter that checks one node, which may be a trial copy: see [`NodeInfo::changes`].
 pub type NodeFilter<'a> = Box<dyn Fn(&NodeInfo) -> Result<(), Rejection> + 'a>;
 /// Gives one node a raw score.
 pub type NodeScore<'a> = Box<dyn Fn(&NodeInfo) -> i64 + 'a>;
@@ -73,9 +73,9 @@ pub type NodeScore<'a> = Box<dyn Fn(&NodeInfo) -> i64 + 'a>;
 /// Where a filter puts an error that ends the pod's scheduling cycle: upstream's `Error`.
 pub type Abort = Rc<OnceCell<String>>;
 
-/// What a filter returns once it knows the pod.
+/// The result of preparing a filter for a pod (PreFilter).
 pub struct PreFilterResult<'a> {
-    /// Where given, no other nodes than these can take the pod.
+    /// If set, the only nodes that can be feasible for the pod.
     pub only: Option<BTreeSet<String>>,
     pub check: Option<NodeFilter<'a>>,
     pub abort: Option<Abort>,
@@ -109,47 +109,47 @@ impl<'a> PreFilterResult<'a> {
     }
 }
 
-/// One row of the table of gates. A pod that one holds back waits without a condition or an event.
+/// A PreEnqueue plugin. A pod that it holds back waits without a condition or an event.
 pub struct PreEnqueue {
     pub name: &'static str,
-    /// After which it may admit the pod, besides changes of the pod.
+    /// The cluster events after which the plugin may admit the pod, in addition to changes of the pod itself.
     pub events: ClusterEvents,
     pub admits: fn(&Cluster, &PodInfo) -> bool,
 }
 
-/// One row of the table of filters.
+/// A Filter plugin, as an entry in the table of filters.
 pub struct Filter {
     pub name: &'static str,
-    /// Its queueing hints: the events after which it may accept the pod.
+    /// The plugin's queueing hints: the events after which it may accept the pod.
     pub events: fn(&PodInfo) -> ClusterEvents,
-    /// An error rejects the pod as a whole: no node is looked at.
+    /// Prepares the filter for a pod (PreFilter). An error rejects the pod without evaluating any node.
     pub prepare: for<'a> fn(Cycle<'a>) -> Result<PreFilterResult<'a>, Rejection>,
 }
 
 /// How raw scores become 0 to [`MAX_SCORE`].
 pub enum Normalize {
-    /// They are already.
+    /// The raw scores are already in range.
     AsIs,
-    /// The highest becomes the maximum.
+    /// The scores are scaled so that the highest becomes the maximum.
     HighestIsBest,
-    /// The lowest (0) becomes the maximum.
+    /// The scores are scaled and reversed, so that 0 becomes the maximum and the highest becomes 0.
     LowestIsBest,
-    /// Lowest to highest is spread over the whole scale.
+    /// The scores are scaled so that the lowest becomes 0 and the highest the maximum.
     Spread,
-    /// The lowest becomes the maximum, the highest its share of that; a negative one becomes 0.
+    /// The lowest score becomes the maximum, and the highest becomes `lowest / highest` of the maximum. A negative score becomes 0.
     FewestIsBest,
 }
 
-/// One row of the table of scores.
+/// A Score plugin, as an entry in the table of scores.
 pub struct Score {
     pub name: &'static str,
     pub weight: i64,
     pub normalize: Normalize,
-    /// None where all nodes are alike to the plugin. It gets the feasible nodes.
+    /// Prepares the scoring of the feasible nodes (PreScore). Returns `None` if the plugin would score all nodes equally.
     pub prepare: for<'a> fn(Cycle<'a>, &[&'a NodeInfo]) -> Option<NodeScore<'a>>,
 }
 
-/// What a [`Task`] may use.
+/// The clients and settings that a [`Task`] may use.
 #[derive(Clone)]
 pub struct Handle {
     /// The settings of the pod's profile.
@@ -159,7 +159,7 @@ pub struct Handle {
     pub recorder: EventRecorder,
 }
 
-/// Work outside of the lock.
+/// Asynchronous work that a plugin requests. It runs outside the lock on the scheduler's state.
 pub type Task = Box<dyn FnOnce(Handle) -> BoxFuture<'static, Result<(), TaskError>> + Send>;
 
 /// Why a [`Task`] failed.
@@ -172,37 +172,37 @@ pub enum TaskError {
         claim: ObjectKey,
         status: Box<Status>,
     },
-    /// In upstream's words, which users see in the pod's events.
+    /// A PreBind step failed. The message is upstream's, and users see it in the pod's events.
     #[error("{0}")]
     PreBind(String),
 }
 
-/// Records a pod on a node, and says what is to be done before the pod is bound.
+/// A Reserve function: it records a pod on a node, and returns the task to run before the pod is bound, if any.
 pub type Reservation =
     fn(&mut Cluster, &Args, &Arc<PodInfo>, &str) -> Result<Option<Task>, Rejection>;
 
-/// One row of the table of reservations.
+/// A Reserve plugin, as an entry in the table of reservations.
 pub struct Reserve {
     pub name: &'static str,
     /// Records that the pod, just counted on the node, will be bound there. The task, if any, is awaited before the
     /// binding is written; when it fails, the pod is not bound.
     pub reserve: Reservation,
-    /// The pod will not be bound there after all. Also called where `reserve` has rejected, or was not asked,
-    /// and where another pod of that name has come since.
+    /// Undoes the reservation, because the pod will not be bound to the node. It is also called if `reserve` failed or never ran, and if
+    /// another pod with the same name has appeared since.
     pub unreserve: fn(&mut Cluster, &PodInfo, &str),
 }
 
 /// The result of preemption or deallocation.
 #[derive(Default)]
 pub struct PostFilterResult {
-    /// Follows the reasons in the message that users see; may be empty.
+    /// The text appended to the reasons in the failure message. It may be empty.
     pub message: String,
     /// The node that the pod is nominated for.
     pub nominated: Option<String>,
     pub task: Option<Task>,
 }
 
-/// One row of the table of post filters: the first that has something to do ends the search.
+/// A PostFilter plugin, as an entry in its table. The first plugin that has something to do is the last to run.
 pub struct PostFilter {
     pub name: &'static str,
     pub run: for<'a> fn(Cycle<'a>, &Filters<'a>, &Diagnosis<'a>) -> PostFilterResult,

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::Node;
 
 use crate::topology::NodeId;
 
-/// By name of the image: its size on each node that has it.
+/// The size of each image on each node that has it, by image name.
 #[derive(Debug, Default)]
 pub struct Images(HashMap<String, HashMap<NodeId, i64>>);
 
@@ -20,7 +20,7 @@ fn of(node: &Node) -> impl Iterator<Item = (&String, i64)> {
 }
 
 impl Images {
-    /// The node changed, came, or went.
+    /// Updates the index for a node that was added, changed or removed.
     pub fn change(&mut self, id: NodeId, old: Option<&Node>, new: Option<&Node>) {
         if old
             .into_iter()

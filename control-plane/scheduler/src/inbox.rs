@@ -1,4 +1,4 @@
-//! A state that one thread works on for long stretches, and that others change without ever waiting for it.
+//! State that one thread holds for long periods, and that other threads update through a queue without ever waiting for it.
 
 use std::pin::pin;
 use std::time::Instant;
@@ -6,7 +6,7 @@ use std::time::Instant;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-/// With more changes waiting, their senders apply them if the state is free. Each holds parsed objects.
+/// The number of queued changes above which senders apply them themselves if the state is free. Each change holds parsed objects.
 const BACKLOG: usize = 1024;
 
 type Update<S> = Box<dyn FnOnce(&mut S) + Send>;
@@ -16,15 +16,15 @@ pub struct Inbox<S> {
     state: Mutex<S>,
     mail: Mutex<Mail<S>>,
     arrived: Condvar,
-    /// The same as `arrived`, for an owner that also waits for a future.
+    /// Notified when a change is sent, like `arrived`, but for an owner that is also awaiting a future.
     sent: Notify,
-    /// The owner has taken the state to work on it.
+    /// Notified when the owner takes the state to work on it.
     taken: Notify,
 }
 
 struct Mail<S> {
     updates: Vec<Update<S>>,
-    /// Something was sent since the owner last waited, even if its sender has applied it.
+    /// Whether a change was sent since the owner last waited, even if its sender has already applied it.
     is_new: bool,
 }
 
@@ -56,7 +56,7 @@ impl<S> Inbox<S> {
         }
     }
 
-    /// For the owner: the state with all changes that were sent before.
+    /// Locks the state for its owner, after applying all changes that were sent before.
     pub fn current(&self) -> MutexGuard<'_, S> {
         let mut state = self.state.lock();
         self.apply(&mut state);
@@ -64,14 +64,15 @@ impl<S> Inbox<S> {
         state
     }
 
-    /// Wakes the owner. The result completes at its next call of [`current`](Self::current), whoever applies changes until then.
+    /// Wakes the owner. The returned future completes at the owner's next call of [`current`](Self::current), even if others apply changes
+    /// before then.
     pub fn ping(&self) -> impl Future<Output = ()> {
         let taken = self.taken.notified();
         self.send(|_| {});
         taken
     }
 
-    /// For the owner: applies changes as they are sent, until `future` completes. `observe` sees the state after each batch.
+    /// Applies changes for the owner as they are sent, until `future` completes. `observe` sees the state after each batch.
     pub async fn apply_until<T>(&self, future: impl Future<Output = T>, observe: impl Fn(&S)) -> T {
         let mut future = pin!(future);
         loop {
@@ -86,7 +87,7 @@ impl<S> Inbox<S> {
         }
     }
 
-    /// For the owner: blocks until something is sent, or until the deadline.
+    /// Blocks the owner until a change is sent or the deadline passes.
     pub fn wait(&self, deadline: Instant) {
         let mut mail = self.mail.lock();
         self.arrived
@@ -109,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn senders_never_wait_and_their_order_holds() {
+    fn inbox_senders_never_block_and_changes_apply_in_order() {
         let inbox = Inbox::new(Vec::new());
         let send = |number| inbox.send(move |all| all.push(number));
         let deciding = inbox.current();
@@ -122,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_blocked_owner_sees_changes_and_responds_to_no_ping() {
+    fn blocked_inbox_owner_applies_changes_but_answers_no_ping() {
         let (inbox, seen) = (Inbox::new(0_usize), Cell::new(0));
         let mut ping = pin!(inbox.ping());
         for _ in 0..2 * BACKLOG {

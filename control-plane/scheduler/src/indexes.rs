@@ -1,5 +1,5 @@
-//! What plugins ask about the whole cluster. Each index is computed once, and then kept current with every change, so
-//! that no decision has to look at all pods.
+//! Indexes for the queries that plugins make about the whole cluster. Each index is computed once and then updated with every change, so
+//! that no decision has to scan all pods.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,15 +12,15 @@ use crate::selections::{Counts, Selections, Selects};
 use crate::selector::Selector;
 use crate::topology::{NodeId, Topology};
 
-/// Labels whose domains are remembered.
+/// The maximum number of topology keys whose domains are cached.
 const TOPOLOGIES_LIMIT: usize = 64;
-/// Groups whose pods are counted; the one unused for the longest goes first.
+/// The maximum number of pod groups whose counts are kept. The least recently used is evicted first.
 const GROUPS_LIMIT: usize = 1024;
 
-/// Pods that are counted together.
+/// A set of pods, defined by namespaces and selectors, that is counted per node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Group {
-    /// All of them must hold; at least one.
+    /// The namespaces and selectors that a pod must all match. There is at least one.
     pub terms: Vec<(Scope, Selector)>,
     /// Whether pods that are being deleted count.
     pub with_terminating: bool,
@@ -41,19 +41,19 @@ impl Selects for Group {
     }
 }
 
-/// See the module.
+/// The incrementally updated indexes of topology domains, pod counts and affinity terms across the cluster.
 #[derive(Debug, Default)]
 pub struct Indexes {
     pub topologies: HashMap<String, Arc<Topology>>,
     pub groups: Selections<Group>,
     /// Required anti-affinity of the pods on nodes.
     pub anti_affinity: Selections<Term>,
-    /// The other affinity terms of the pods on nodes.
+    /// The affinity terms of the pods on nodes that affect scoring: all but required anti-affinity.
     pub weighted_terms: Selections<WeightedTerm>,
 }
 
 impl Indexes {
-    /// The node has these labels now, or is gone.
+    /// Updates the indexes with a node's current labels. `None` means that the node was removed.
     pub fn set_labels(&mut self, node: NodeId, labels: Option<&Labels>) {
         for (key, topology) in &mut self.topologies {
             let value = labels.and_then(|labels| labels.get(key));
@@ -79,7 +79,7 @@ impl Indexes {
         self.groups.insert(group, counts);
     }
 
-    /// The pod came to the node (`by` 1) or left it (-1).
+    /// Updates the counts for a pod that was added to the node (`by` 1) or removed from it (`by` -1).
     pub fn count(&mut self, pod: &PodInfo, node: NodeId, by: i64) {
         self.groups
             .add_selected(pod.labels(), node, by, |group| group.contains(pod));

@@ -73,7 +73,7 @@ pub static INCOMING: CounterVec<2> = Scheduler.counter(
     ["event", "queue"],
 );
 
-/// Shows the scheduler's state as long as the result lives.
+/// Registers the metrics of the scheduler's state. They are exported until the returned collectors are dropped.
 pub fn register(shared: &Arc<Shared>) -> [Collector; 2] {
     PREEMPTIONS.with([]);
     for unlabelled in [&ALGORITHM, &POD_ATTEMPTS, &VICTIMS] {
@@ -99,7 +99,7 @@ fn profile(pod: &PodInfo) -> &str {
     name.unwrap_or(DEFAULT_NAME)
 }
 
-/// An attempt has ended as `scheduled`, `unschedulable` or `error`.
+/// Records a scheduling attempt with its result: `scheduled`, `unschedulable` or `error`.
 pub fn attempted(waiting: &Waiting, result: &str) {
     let labels = [profile(&waiting.pod), result];
     ATTEMPTS.with(labels).inc();
@@ -117,7 +117,7 @@ pub fn scheduled(waiting: &Waiting) {
         .observe(waiting.ungated.elapsed().as_secs_f64());
 }
 
-/// Times extension points that follow each other.
+/// Measures the durations of consecutive extension points.
 pub struct Stopwatch<'a>(&'a str, Instant);
 
 impl<'a> Stopwatch<'a> {

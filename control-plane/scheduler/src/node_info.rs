@@ -19,7 +19,7 @@ static NO_LABELS: Labels = Labels::new();
 #[derive(Clone, Debug)]
 pub struct NodeInfo {
     pub id: NodeId,
-    /// Another number after each change.
+    /// A number that changes whenever the node or its pods change.
     pub version: u64,
     pub unschedulable: bool,
     pub taints: Vec<Taint>,
@@ -28,10 +28,10 @@ pub struct NodeInfo {
     pub scored: Resources,
     pub host_ports: Vec<HostPort>,
     pub name: String,
-    /// None while only pods of the node are known, not the node itself.
+    /// The Node object, or `None` while only the node's pods are known.
     pub node: Option<Arc<Node>>,
     pub pods: HashMap<ObjectKey, Arc<PodInfo>>,
-    /// What a trial copy has more (1) or less (-1) than the node in the cluster; none for the latter.
+    /// For a trial copy, the pods added (1) or removed (-1) compared with the real node. `None` for the real node.
     changes: Option<Vec<(i64, Arc<PodInfo>)>>,
 }
 
@@ -53,7 +53,7 @@ impl NodeInfo {
         }
     }
 
-    /// A copy to try things on: filters see it as they would see the node if it had these pods.
+    /// Returns a trial copy, on which pods can be added or removed to see how filters would evaluate the node.
     pub fn trial(&self) -> Self {
         Self {
             changes: Some(self.changes().to_vec()),
@@ -61,7 +61,7 @@ impl NodeInfo {
         }
     }
 
-    /// How a trial copy differs from the cluster. Filters that count pods of the whole cluster correct their counts by it.
+    /// Returns the pods added to or removed from a trial copy. Filters that count pods across the cluster adjust their counts by them.
     pub fn changes(&self) -> &[(i64, Arc<PodInfo>)] {
         self.changes.as_deref().unwrap_or_default()
     }
@@ -86,7 +86,7 @@ impl NodeInfo {
         self.node = Some(node);
     }
 
-    /// The node does not exist any more.
+    /// Clears the Node object after the node was deleted.
     pub fn unset_node(&mut self) {
         self.node = None;
         self.allocatable = Resources::default();

@@ -23,13 +23,13 @@ use crate::cluster_events::ClusterEvents;
 use crate::framework::{Filter, Normalize, PostFilter, PreEnqueue, Reserve, Score};
 use crate::preemption;
 
-/// What concerns plugins that look at the pods of other nodes too.
+/// The queueing hints of plugins that also consider the pods on other nodes.
 const POD_AFFINITY_EVENTS: ClusterEvents = ClusterEvents::NODE_LABELS
     .or(ClusterEvents::NODE_TAINTS)
     .or(ClusterEvents::POD_DELETED)
     .or(ClusterEvents::POD_LABELS);
 
-/// What a pod must pass before it is tried at all.
+/// The PreEnqueue plugins, which a pod must pass before scheduling is attempted.
 pub static PRE_ENQUEUES: &[PreEnqueue] = &[PreEnqueue {
     name: "DynamicResources",
     events: ClusterEvents::DEVICES,
@@ -165,8 +165,8 @@ pub static SCORES: &[Score] = &[
     },
 ];
 
-/// Plugins whose filter and score look at nothing but the pod, the settings and one node. What they say is remembered until
-/// the node changes. They stand first among the filters.
+/// The node-local plugins, whose filter and score read only the pod, the settings and one node. Their results are cached until the node
+/// changes. They come first among the filters.
 pub static LOCAL: &[&str] = &[
     "NodeUnschedulable",
     "NodeName",
@@ -177,7 +177,7 @@ pub static LOCAL: &[&str] = &[
     "NodeResourcesBalancedAllocation",
 ];
 
-/// Reservations, in the order in which they are asked.
+/// The Reserve plugins, in the order in which they run.
 pub static RESERVES: &[Reserve] = &[
     Reserve {
         name: "VolumeBinding",
@@ -191,7 +191,7 @@ pub static RESERVES: &[Reserve] = &[
     },
 ];
 
-/// What is tried for a pod that no node took.
+/// The PostFilter plugins, which run for a pod that fits on no node.
 pub static POST_FILTERS: &[PostFilter] = &[
     PostFilter {
         name: "DynamicResources",

@@ -1,4 +1,4 @@
-//! A pod with what the plugins ask for again and again, computed once.
+//! A pod together with precomputed data that the plugins need repeatedly.
 //!
 //! Upstream: `pkg/scheduler/framework/types.go`.
 
@@ -18,7 +18,7 @@ use crate::affinity::{Term, WeightedTerm};
 use crate::resources::{Resources, pod_non_zero_requests, pod_requests};
 use crate::spread::Constraint;
 
-/// Protocol, host address (empty for all) and port.
+/// A host port that a pod uses: its protocol, host address (empty for all addresses) and port.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HostPort {
     pub protocol: String,
@@ -34,29 +34,29 @@ pub const BY_PREEMPTION: &str = "PreemptionByScheduler";
 pub struct PodInfo {
     pub key: ObjectKey,
     pub uid: String,
-    /// Whole until it is bound; then only its claims and disks, which concern other pods.
+    /// The Pod object. Once the pod is bound, only its claims and disks are kept, because they affect other pods.
     pub pod: Arc<Pod>,
     pub generation: Option<i64>,
     labels: Arc<Labels>,
     is_terminating: bool,
-    /// Its condition `DisruptionTarget` says so.
+    /// Whether the pod's `DisruptionTarget` condition says that it was preempted.
     was_preempted: bool,
     pub priority: i32,
     pub requests: Resources,
     pub non_zero_requests: Resources,
     pub host_ports: Vec<HostPort>,
-    /// Uid of the controller that made it.
+    /// The UID of the pod's controlling owner.
     pub controller: Option<String>,
-    /// Pods that must be near.
+    /// The pod's required affinity terms.
     pub near: Vec<Term>,
-    /// Pods that must be elsewhere.
+    /// The pod's required anti-affinity terms.
     pub anti_affinity: Vec<Term>,
-    /// All that it prefers or requires to be near or far, as it counts when others are placed.
+    /// The pod's affinity and anti-affinity terms that affect the scores of other pods, with their weights.
     pub weighted_terms: Vec<WeightedTerm>,
     pub spread: Vec<Constraint>,
-    /// When its node began with it. Comes later than all else, which does not change by it.
+    /// The time when the pod started on its node. It is set after the other fields, which it does not affect.
     pub started: OnceLock<Timestamp>,
-    /// It was chosen as a victim, and its deletion is under way.
+    /// Whether the pod was chosen as a preemption victim and its deletion is in progress.
     pub chosen_as_victim: AtomicBool,
 }
 
@@ -65,7 +65,7 @@ impl PodInfo {
         Self::with_labels(pod, None)
     }
 
-    /// A pod that is bound. It shares the informer's `labels`, if these are its own.
+    /// Builds the info of a bound pod. It shares the informer's `labels` if they are the pod's own.
     pub fn assigned(pod: &Arc<Pod>, labels: Option<Arc<Labels>>) -> Self {
         Self {
             pod: volumes_only(pod),
@@ -115,7 +115,7 @@ impl PodInfo {
         self.chosen_as_victim.load(Ordering::Relaxed) || self.was_preempted && self.is_terminating
     }
 
-    /// As events name it.
+    /// Returns the reference to the pod that events use.
     pub fn reference(&self) -> ObjectReference {
         ObjectReference {
             api_version: Some("v1".into()),
@@ -142,7 +142,7 @@ impl PodInfo {
         volumes.unwrap_or_default()
     }
 
-    /// The pod is being deleted.
+    /// Returns whether the pod is being deleted.
     pub fn is_terminating(&self) -> bool {
         self.is_terminating
     }
@@ -243,7 +243,7 @@ impl Terms {
     }
 }
 
-/// When the pod's node began with it.
+/// Returns the time when the pod started on its node.
 pub fn start_time(pod: &Pod) -> Option<Timestamp> {
     let status = pod.status.as_ref()?;
     status.start_time.as_ref().map(|time| time.0)
@@ -287,7 +287,7 @@ mod tests {
     use crate::storage::claims_of;
 
     #[test]
-    fn an_assigned_pod_keeps_what_concerns_others_and_not_the_parsed_pod() {
+    fn assigned_pod_keeps_only_the_fields_that_affect_other_pods() {
         let volumes = json!([{"name": "a", "emptyDir": {}}, {"name": "b", "ephemeral": {}},
 {"name": "c", "persistentVolumeClaim": {"claimName": "c"}}, {"name": "d", "gcePersistentDisk": {"pdName": "d"}}]);
         let pod = json!({"metadata": {"namespace": "ns", "name": "p", "labels": {"a": "b"}}, "spec": {"volumes": volumes}});

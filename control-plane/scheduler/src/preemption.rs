@@ -71,7 +71,7 @@ fn not_eligible(cycle: Cycle<'_>, diagnosis: &Diagnosis<'_>) -> Option<&'static 
     (still_suits && waits).then_some("not eligible due to a terminating pod on the nominated node.")
 }
 
-/// The best of the nodes that could take the pod without some less important ones, or why there is none.
+/// Chooses the best node on which preempting lower-priority pods makes room for the pod, or returns why there is none.
 fn choose<'a>(
     cycle: Cycle<'a>,
     filters: &Filters<'a>,
@@ -104,13 +104,13 @@ fn choose<'a>(
     best.ok_or_else(|| FitError::of(&why_not, None))
 }
 
-/// How many nodes are worth comparing.
+/// Returns the number of preemption candidates to find among `nodes` nodes before choosing one.
 fn enough(nodes: usize, args: &PreemptionArgs) -> usize {
     let part = nodes * args.min_candidate_nodes_percentage / 100;
     part.max(args.min_candidate_nodes_absolute)
 }
 
-/// Each pod begins its search at another node, so that not all of them press on the same ones.
+/// Iterates over the nodes from an offset derived from the pod's `uid`, so that pods do not all preempt on the same nodes.
 fn from_offset<'a>(nodes: &[&'a NodeInfo], uid: &str) -> impl Iterator<Item = &'a NodeInfo> {
     let sum = uid.bytes().fold(0usize, |sum, byte| {
         sum.wrapping_mul(31).wrapping_add(byte.into())

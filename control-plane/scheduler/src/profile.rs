@@ -9,20 +9,21 @@ use crate::args::Args;
 use crate::framework::{Filter, PostFilter, PreEnqueue, Reserve, Score};
 use crate::plugins::{FILTERS, POST_FILTERS, PRE_ENQUEUES, RESERVES, SCORES};
 
-/// The name under which pods ask for a scheduler if they name none.
+/// The scheduler name of pods that do not set `schedulerName`.
 pub const DEFAULT_NAME: &str = "default-scheduler";
 
-/// See the module.
+/// A scheduler profile: the plugins, weights and settings for the pods that request one scheduler name.
 #[derive(Clone)]
 pub struct Profile {
-    /// Lives as long as the process, as the configuration does.
+    /// The profile's scheduler name. Like the configuration, it lives as long as the process.
     pub name: &'static str,
     pub args: Arc<Args>,
-    /// Of how many nodes (percent) the best is chosen, in large clusters. None: fewer, the larger the cluster is.
+    /// `percentageOfNodesToScore`: the share of a large cluster's nodes from which the best is chosen. With `None`, the share shrinks as
+    /// the cluster grows.
     pub percentage: Option<usize>,
     pub pre_enqueues: Vec<&'static PreEnqueue>,
     pub filters: Vec<&'static Filter>,
-    /// With their weights.
+    /// The enabled Score plugins with their weights.
     pub scores: Vec<(&'static Score, i64)>,
     pub reserves: Vec<&'static Reserve>,
     pub post_filters: Vec<&'static PostFilter>,

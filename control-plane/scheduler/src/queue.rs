@@ -1,7 +1,7 @@
-//! Pods that wait to be placed: ready ones by priority and age, failed ones until something changes or time passes.
+//! The scheduling queue. Ready pods are ordered by priority and age, and failed pods wait until something changes or time passes.
 //!
-//! Pure: the time is handed in. A pod that did not fit sleeps until an event that one of the refusing plugins named, and
-//! not before its backoff has ended (1 s, doubling to 10 s), unless nobody else is ready.
+//! Pure: the time is passed in. An unschedulable pod waits for an event that one of the rejecting plugins registered. It then also waits
+//! for its backoff (1 s, doubling to 10 s), unless no other pod is ready.
 //!
 //! Upstream: `pkg/scheduler/backend/queue`.
 
@@ -17,15 +17,15 @@ use crate::cluster_events::ClusterEvents;
 use crate::metrics;
 use crate::pod_info::PodInfo;
 
-/// A pod that nothing has woken is tried again after this long all the same.
+/// The time after which an unschedulable pod is retried even if no event has woken it.
 const MAX_IN_UNSCHEDULABLE_PODS: Duration = Duration::from_secs(300);
-/// Between two pods that are tried before their backoff has ended.
+/// The minimum interval between two attempts for pods whose backoff has not ended yet.
 const EARLY_PAUSE: Duration = Duration::from_millis(10);
 
-/// How long a pod that failed is left alone.
+/// The backoff settings for pods whose scheduling attempt failed.
 #[derive(Clone, Copy, Debug)]
 pub struct Backoff {
-    /// After the first try; it doubles with each.
+    /// The backoff after the first attempt. It doubles with each further attempt.
     pub first: Duration,
     pub longest: Duration,
 }
@@ -45,33 +45,33 @@ impl Backoff {
     }
 }
 
-/// A waiting pod.
+/// A pod in the scheduling queue, with its attempt history.
 #[derive(Clone, Debug)]
 pub struct Waiting {
     pub pod: Arc<PodInfo>,
-    /// When it arrived, last failed, or was moved back.
+    /// The time when the pod was queued, last failed, or was moved back.
     since: Instant,
-    /// How often it has been tried.
+    /// The number of scheduling attempts for the pod.
     pub tries: u32,
-    /// When its last try began.
+    /// The time when the pod's last scheduling attempt began.
     pub tried: Instant,
-    /// When it came, or lost its last scheduling gate.
+    /// The time when the pod was queued, or its last scheduling gate was removed.
     pub ungated: Instant,
 }
 
 #[derive(Debug)]
 enum SubQueue {
     Ready(Order),
-    /// Ready at that time, or earlier where nobody else is.
+    /// An event has woken the pod. It is ready when its backoff ends at this time, or earlier if no other pod is ready.
     Woken(Instant),
-    /// Ready at that time: something went wrong that had nothing to do with the cluster.
+    /// The pod's attempt failed with an error unrelated to the cluster's state. It is ready at this time.
     Failed(Instant),
     Asleep {
         events: ClusterEvents,
         backoff_until: Instant,
         retry_at: Instant,
     },
-    /// Has scheduling gates: waits for an update of its own.
+    /// The pod has scheduling gates, and waits until it is updated.
     Gated,
 }
 
@@ -85,26 +85,26 @@ impl SubQueue {
     }
 }
 
-/// Higher priority first, then older, then earlier in the queue.
+/// The sort key of ready pods: higher priority first, then older, then earlier in the queue.
 type Order = (Reverse<i32>, Instant, u64);
 
-/// The queue.
+/// The queue of pods that wait to be scheduled.
 #[derive(Debug, Default)]
 pub struct Queue {
     pub backoff: Backoff,
     waiting: HashMap<ObjectKey, (Waiting, SubQueue)>,
     ready: BTreeSet<(Order, ObjectKey)>,
     woken: BTreeSet<(Instant, ObjectKey)>,
-    /// All that become ready at a time.
+    /// The pods that become ready at a given time, ordered by that time.
     timers: BTreeSet<(Instant, ObjectKey)>,
-    /// Sleeping pods by what may help them.
+    /// The unschedulable pods, grouped by the events that may make them schedulable.
     asleep: HashMap<ClusterEvents, HashSet<ObjectKey>>,
     sequence: u64,
     last_early: Option<Instant>,
 }
 
 impl Queue {
-    /// A new or changed pod. One that waits already keeps its age, and is ready at once.
+    /// Adds a new or changed pod. A pod that is already queued keeps its age and becomes ready at once.
     pub fn add(&mut self, pod: Arc<PodInfo>, now: Instant) {
         let gates = pod.spec().and_then(|s| s.scheduling_gates.as_ref());
         let is_gated = gates.is_some_and(|gates| !gates.is_empty());
@@ -135,7 +135,7 @@ impl Queue {
         }
     }
 
-    /// A newer form of a waiting pod that changes nothing about its chances (its status). Returns whether it waits.
+    /// Replaces a queued pod with a newer version that does not affect scheduling (a status change). Returns whether the pod is queued.
     pub fn refresh(&mut self, pod: Arc<PodInfo>) -> bool {
         let entry = self.waiting.get_mut(&pod.key);
         entry.map(|(waiting, _)| waiting.pod = pod).is_some()
@@ -190,7 +190,8 @@ impl Queue {
         }
     }
 
-    /// Nobody is ready: a woken pod need not wait for its time, but shall not keep the scheduler busy either.
+    /// Returns a woken pod before its backoff ends, for when no pod is ready. This is rate-limited, so that such pods do not keep the
+    /// scheduler busy.
     fn early(&mut self, now: Instant) -> Option<ObjectKey> {
         if self.last_early.is_some_and(|last| now < last + EARLY_PAUSE) {
             return None;
@@ -200,7 +201,7 @@ impl Queue {
         Some(key.clone())
     }
 
-    /// When [`pop`](Self::pop) may have something that it has not now.
+    /// Returns the next time at which [`pop`](Self::pop) may return a pod that is not ready now.
     pub fn next_deadline(&self) -> Option<Instant> {
         let timer = self.timers.first().map(|(at, _)| *at);
         let early = self.last_early.filter(|_| !self.woken.is_empty());
@@ -208,7 +209,7 @@ impl Queue {
         timer.into_iter().chain(early).min()
     }
 
-    /// No node took the pod; `events` may help.
+    /// Requeues a pod that fit on no node, to wait for one of `events`.
     pub fn unschedulable(&mut self, mut waiting: Waiting, events: ClusterEvents, now: Instant) {
         waiting.since = now;
         let sub_queue = SubQueue::Asleep {
@@ -220,7 +221,7 @@ impl Queue {
         self.insert(waiting, sub_queue, "ScheduleAttemptFailure");
     }
 
-    /// The pod was not tried, so no backoff follows; `events` may help.
+    /// Requeues a pod that a PreEnqueue plugin held back, to wait for one of `events`. It was not tried, so it gets no backoff.
     pub fn hold_back(&mut self, mut waiting: Waiting, events: ClusterEvents, now: Instant) {
         waiting.tries -= 1;
         let sub_queue = SubQueue::Asleep {
@@ -231,7 +232,7 @@ impl Queue {
         self.insert(waiting, sub_queue, "PreEnqueue");
     }
 
-    /// The try failed for a reason outside the pod: try again soon.
+    /// Requeues a pod whose attempt failed for a reason outside the pod, to be retried after its backoff.
     pub fn back_off(&mut self, mut waiting: Waiting, now: Instant) {
         waiting.since = now;
         let until = now + self.backoff.after(waiting.tries);
@@ -239,7 +240,7 @@ impl Queue {
         self.insert(waiting, SubQueue::Failed(until), "ScheduleAttemptFailure");
     }
 
-    /// Something happened that may help some of the pods that did not fit.
+    /// Wakes the unschedulable pods that `event` may help.
     pub fn wake(&mut self, event: ClusterEvents, now: Instant) {
         let hopeful = self.asleep.iter().filter(|(w, _)| w.intersects(event));
         let keys = hopeful.flat_map(|(_, keys)| keys).cloned();
@@ -248,7 +249,7 @@ impl Queue {
         }
     }
 
-    /// Something happened that may help this pod.
+    /// Wakes one unschedulable pod if `event` may help it.
     pub fn wake_pod(&mut self, key: &ObjectKey, event: ClusterEvents, now: Instant) {
         let sub_queue = self.waiting.get(key).map(|(_, sub_queue)| sub_queue);
         let Some(SubQueue::Asleep {
@@ -372,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn important_pods_come_first_then_older_ones() {
+    fn queue_orders_pods_by_priority_then_by_age() {
         let (mut queue, now) = (Queue::default(), Instant::now());
         queue.add(pod("first", 0), now);
         queue.add(pod("second", 0), now);
@@ -382,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_did_not_fit_sleeps_until_something_may_help() {
+    fn unschedulable_pod_waits_for_an_event_that_may_help() {
         let (mut queue, now) = (Queue::default(), Instant::now());
         let later = |milliseconds| now + Duration::from_millis(milliseconds);
         queue.add(pod("a", 0), now);
@@ -435,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_comes_back_twice_waits_once() {
+    fn pod_that_is_requeued_twice_is_in_the_queue_once() {
         let (mut queue, now) = (Queue::default(), Instant::now());
         queue.add(pod("a", 0), now);
         let tried = queue.pop(now).unwrap();
@@ -448,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_wait_for_their_time_and_longer_each_time() {
+    fn failed_pods_wait_for_a_backoff_that_grows() {
         let (mut queue, mut now) = (Queue::default(), Instant::now());
         queue.add(pod("a", 0), now);
         for seconds in [1, 2, 4, 8, 10, 10] {
@@ -463,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_namespace_lets_others_go_first() {
+    fn namespace_with_slow_decisions_lets_other_namespaces_go_first() {
         let (mut queue, now) = (Queue::default(), Instant::now());
         for (namespace, name) in [("slow", "b"), ("slow", "a"), ("other", "c")] {
             let pod = serde_json::json!({"metadata": {"namespace": namespace, "name": name}});
@@ -478,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn an_update_does_not_undo_a_move_back() {
+    fn updating_a_pod_does_not_undo_its_move_to_the_back_of_the_queue() {
         let (mut queue, now) = (Queue::default(), Instant::now());
         let later = |seconds| now + Duration::from_secs(seconds);
         let other = json!({"metadata": {"namespace": "other", "name": "other"}});

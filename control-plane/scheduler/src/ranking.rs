@@ -8,7 +8,7 @@ use crate::node_info::NodeInfo;
 use crate::plugins::LOCAL;
 use crate::profile::Profile;
 
-/// The best of the nodes; among equals the first.
+/// Returns the node with the highest total score, or the first of several with equal scores.
 pub fn best<'a>(
     cycle: Cycle<'a>,
     profile: &Profile,
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn raw_scores_become_points() {
+    fn raw_scores_are_normalized() {
         let check = |how: Normalize, scores: &[i64], expect: &[i64]| {
             let mut scores = scores.to_vec();
             normalize(&how, &mut scores);

@@ -10,23 +10,23 @@ use corev1_helpers::TypedPod;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 
-/// What a container without a CPU request is counted with when nodes are scored (100 millicores).
+/// The CPU that scoring assumes for a container without a CPU request (100 millicores).
 const DEFAULT_CPU_MILLI: i64 = 100;
-/// What a container without a memory request is counted with when nodes are scored (200 MB).
+/// The memory that scoring assumes for a container without a memory request (200 MB).
 const DEFAULT_MEMORY: i64 = 200 * 1024 * 1024;
 
-/// CPU in thousandths of a core, memory and storage in bytes, the rest in units.
+/// Amounts of resources: CPU in millicores, memory and storage in bytes, and other resources in units.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resources {
     pub cpu_milli: i64,
     pub memory: i64,
     pub ephemeral_storage: i64,
-    /// Pods: the number that a node takes, or 1 for a pod.
+    /// The number of pods: a node's pod capacity, or 1 for a pod.
     pub pods: i64,
     pub others: BTreeMap<String, i64>,
 }
 
-/// The name of a resource, known by more than its text where it has a field of its own.
+/// The name of a resource, with dedicated variants for those that have their own field in `Resources`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ResourceName {
     Cpu,
@@ -87,12 +87,12 @@ impl Resources {
         self.combine(other, |a, b| a.saturating_sub(b));
     }
 
-    /// The larger of both, resource by resource.
+    /// Raises each resource to at least its amount in `other`.
     pub fn raise_to(&mut self, other: &Self) {
         self.combine(other, i64::max);
     }
 
-    /// Whether it is more of anything.
+    /// Returns whether the amount of any resource is greater than in `other`.
     pub fn exceeds(&self, other: &Self) -> bool {
         let mut both = self.clone();
         both.raise_to(other);
@@ -111,12 +111,12 @@ impl Resources {
     }
 }
 
-/// What must be free on a node for the pod to fit.
+/// Returns the pod's resource requests, which must be free on a node for the pod to fit.
 pub fn pod_requests(pod: &Pod) -> Resources {
     requests(pod, &[])
 }
 
-/// What the pod counts with when nodes are scored: defaults stand in for what a container does not request.
+/// Returns the pod's requests for scoring, with defaults for containers that request no CPU or memory.
 pub fn pod_non_zero_requests(pod: &Pod) -> Resources {
     let cpu = Quantity::from_milli(DEFAULT_CPU_MILLI, QuantityFormat::DecimalSi);
     let memory = Quantity::from_integer(DEFAULT_MEMORY, QuantityFormat::BinarySi);
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_asks_for_the_larger_of_running_and_starting() {
+    fn pod_request_is_the_larger_of_its_running_and_init_requests() {
         let container = |cpu: &str, memory: &str| json!({"name": "c", "resources": {"requests": {"cpu": cpu, "memory": memory}}});
         check(
             json!({"containers": [container("100m", "1Ki"), container("1", "1Ki")]}),

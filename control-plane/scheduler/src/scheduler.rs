@@ -1,7 +1,7 @@
-//! The scheduler at work: informers feed its state, one loop decides, all that takes time happens beside it.
+//! Runs the scheduler: informers feed its state, one loop makes the decisions, and all slow work runs concurrently.
 //!
-//! A pod is counted on its node from the moment of the decision, so that the next decision does not wait for the
-//! binding; a binding that fails forgets it.
+//! A pod is counted on its node from the moment of the decision, so that the next decision does not wait for the binding. If the binding
+//! fails, the pod is removed from the node again.
 //!
 //! Upstream: `pkg/scheduler/scheduler.go`.
 
@@ -32,32 +32,32 @@ use crate::inbox::Inbox;
 use crate::profile::DEFAULT_NAME;
 use crate::state::{Decision, State};
 
-/// Bindings under way at once.
+/// The maximum number of concurrent bindings.
 const BINDINGS_LIMIT: usize = 64;
-/// The loop counts as standing still if it has not been ready for a decision within this time.
+/// The time after which the scheduling loop counts as stalled if it has not been ready for a decision.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often that is tried, and the longest that the loop sleeps.
+/// The interval at which the scheduling loop is probed for a stall, and the longest time that it sleeps.
 const PROBE_PERIOD: Duration = Duration::from_secs(5);
-/// How long the end of a term waits for a decision under way. Its binding would be fenced.
+/// How long the end of a leadership term waits for a decision in progress. Its binding would be fenced anyway.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 const PANIC_FIX: &str =
     "correct or delete the object that it names, and report the bug with the log";
 
-/// What the loop, the informers' callbacks and the bindings have in common.
+/// The state shared by the scheduling loop, the informers' callbacks and the bindings.
 pub struct Shared {
     state: Inbox<State>,
     panics: Panics,
     /// The lengths of the queues as the loop last saw them.
     pub pending: Mutex<[(&'static str, usize); 4]>,
-    /// What the scheduler itself uses.
+    /// The handle for the scheduler's own work, outside any profile.
     pub handle: Handle,
-    /// What is used for pods, by the name of their scheduler.
+    /// The handle of each profile, by scheduler name.
     pub by_profile: HashMap<&'static str, Handle>,
     pub pods: Informer<Pod>,
     pub bindings: Arc<Semaphore>,
-    /// Ends with this term of leadership.
+    /// Cancelled when this term of leadership ends.
     pub term: CancellationToken,
-    /// Ends the tasks of pods that are to be bound, by the pods' uids.
+    /// The tokens that cancel the pre-bind tasks of each pod, by pod UID.
     pub ends: Mutex<HashMap<String, CancellationToken>>,
 }
 
@@ -157,7 +157,7 @@ impl Shared {
         });
     }
 
-    /// Applies to the state each change of the informer that matters.
+    /// Applies to the state each of the informer's changes for which `matters` returns `true`.
     pub fn follow<K: Kind>(
         self: &Arc<Self>,
         informer: &Informer<K>,

@@ -1,5 +1,5 @@
-//! Many selections of pods, each with the number of pods that count for it on each node; found by the labels of a pod
-//! without asking each selector.
+//! A set of pod selectors, each with its number of matching pods per node. An index by label finds the selectors for a pod without
+//! evaluating all of them.
 
 use std::hash::Hash;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ impl Counts {
         self.0.is_empty()
     }
 
-    /// Pods per domain, of the nodes that are `counted`.
+    /// Sums the pod counts per topology domain, over the nodes that `counted` accepts.
     pub fn by_domain(&self, topology: &Topology, counted: impl Fn(NodeId) -> bool) -> Vec<i64> {
         let mut sums = vec![0; topology.len()];
         for (node, count) in &self.0 {
@@ -43,7 +43,7 @@ impl Counts {
     }
 }
 
-/// What a selection needs to be found.
+/// A key with a label selector, by which `Selections` indexes it.
 pub trait Selects: Clone + Eq + Hash {
     fn selector(&self) -> &Selector;
 }
@@ -52,19 +52,19 @@ pub trait Selects: Clone + Eq + Hash {
 struct Entry<K> {
     key: K,
     counts: Arc<Counts>,
-    /// When it was last asked for.
+    /// When the selection was last used, for evicting the least recently used.
     used: u64,
 }
 
-/// See the module.
+/// A set of pod selectors, each with its number of matching pods per node, indexed by label.
 #[derive(Debug)]
 pub struct Selections<K> {
     numbers: HashMap<K, usize>,
     entries: Vec<Option<Entry<K>>>,
     free: Vec<usize>,
-    /// Entries by a label that all their pods have.
+    /// The indexes of the entries, by the key and value of a label that their selector requires.
     by_label: HashMap<String, HashMap<String, Vec<usize>>>,
-    /// Those without such a label.
+    /// The indexes of the entries whose selector requires no single label value.
     others: Vec<usize>,
     clock: u64,
 }
@@ -125,7 +125,7 @@ impl<K: Selects> Selections<K> {
         }
     }
 
-    /// Forgets the selection that nobody has asked for the longest.
+    /// Removes the least recently used selection.
     pub fn remove_oldest(&mut self) {
         let entries = self.entries.iter().flatten();
         let oldest = entries.min_by_key(|entry| entry.used);
@@ -134,7 +134,7 @@ impl<K: Selects> Selections<K> {
         }
     }
 
-    /// Counts `by` pods for the selection, which exists as long as it has any.
+    /// Adds `by` to the selection's pod count on the node. A selection exists as long as it has any pods.
     pub fn add(&mut self, key: &K, node: NodeId, by: i64) {
         if !self.numbers.contains_key(key) {
             self.insert(key.clone(), Arc::default());
@@ -148,7 +148,7 @@ impl<K: Selects> Selections<K> {
         }
     }
 
-    /// Counts `by` pods for each selection that `selects` them.
+    /// Adds `by` to the node's pod count of each selection that `selects` accepts for a pod with these labels.
     pub fn add_selected(
         &mut self,
         labels: &Labels,

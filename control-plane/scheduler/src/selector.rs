@@ -1,17 +1,17 @@
-//! Label selectors, prepared: they can be compared and hashed, so that the same question of many pods is known as the same.
+//! Parsed label selectors that can be compared and hashed, so that equal selectors of many pods are recognized as one.
 
 use component_helpers::Operator;
 use corev1_helpers::Labels;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
-/// Which labels an object must have. The default selects nothing.
+/// A parsed label selector. The default selects nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Selector(Option<Vec<Requirement>>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Requirement {
     key: String,
-    /// None for an unknown one, which matches nothing.
+    /// The operator, or `None` for an unknown operator, which matches nothing.
     operator: Option<Operator>,
     values: Vec<String>,
 }
@@ -27,7 +27,7 @@ impl Requirement {
 }
 
 impl Selector {
-    /// No selector selects nothing; an empty one selects everything.
+    /// Converts a `LabelSelector`. `None` selects nothing, and an empty selector selects everything.
     pub fn of(selector: Option<&LabelSelector>) -> Self {
         Self(selector.map(|selector| {
             let labels = selector.match_labels.iter().flatten();
@@ -50,7 +50,7 @@ impl Selector {
         ))
     }
 
-    /// Selects what both select.
+    /// Combines two selectors into one that selects only what both select.
     pub fn and(self, other: &Self) -> Self {
         let (Some(mut all), Some(others)) = (self.0, &other.0) else {
             return Self(None);
@@ -74,12 +74,12 @@ impl Selector {
         self.0.as_ref().is_some_and(|all| all.iter().all(matches))
     }
 
-    /// A label that everything has that is selected.
+    /// Returns one label (key and value) that every selected object must have, if there is one.
     pub fn anchor(&self) -> Option<(&str, &str)> {
         self.required().next()
     }
 
-    /// All such labels.
+    /// Returns all labels (key and value) that every selected object must have.
     pub fn required(&self) -> impl Iterator<Item = (&str, &str)> {
         let one = |r: &&Requirement| r.operator == Some(Operator::In) && r.values.len() == 1;
         let equalities = self.0.iter().flatten().filter(one);

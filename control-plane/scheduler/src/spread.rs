@@ -1,4 +1,4 @@
-//! Topology spread constraints, prepared.
+//! Topology spread constraints, parsed for the scheduler's plugins.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/podtopologyspread/common.go`.
 
@@ -7,23 +7,23 @@ use k8s_openapi::api::core::v1::TopologySpreadConstraint;
 
 use crate::selector::Selector;
 
-/// One constraint.
+/// A parsed topology spread constraint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Constraint {
     pub topology_key: String,
     pub max_skew: i64,
     pub min_domains: i64,
-    /// Rules nodes out, in place of making them less liked.
+    /// Whether the constraint filters nodes out (`DoNotSchedule`) instead of only lowering their score.
     pub is_hard: bool,
     pub selector: Selector,
-    /// Whether only nodes count that the pod's node affinity allows.
+    /// Whether only nodes that match the pod's node affinity are counted.
     pub honors_affinity: bool,
-    /// Whether only nodes count whose taints the pod tolerates.
+    /// Whether only nodes whose taints the pod tolerates are counted.
     pub honors_taints: bool,
 }
 
 impl Constraint {
-    /// `labels` are those of the pod: `matchLabelKeys` names some of them.
+    /// Parses a pod's constraint. `labels` are the pod's labels, which `matchLabelKeys` refers to.
     pub fn new(constraint: &TopologySpreadConstraint, labels: &Labels) -> Self {
         let keys = constraint.match_label_keys.iter().flatten();
         let own = Selector::equal(keys.filter_map(|key| labels.get_key_value(key)));
@@ -39,7 +39,7 @@ impl Constraint {
         }
     }
 
-    /// A constraint that pods without their own may get.
+    /// Creates a default constraint, for pods that have none of their own.
     pub fn default_for_all(topology_key: &str, max_skew: i64, is_hard: bool) -> Self {
         Self {
             topology_key: topology_key.to_owned(),

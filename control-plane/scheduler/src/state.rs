@@ -19,25 +19,25 @@ use crate::pod_info::PodInfo;
 use crate::profile::{Profile, Profiles};
 use crate::queue::{Queue, Waiting};
 
-/// After a longer decision, the pods of other namespaces go first.
+/// The duration above which a decision counts as slow, so that the pods of other namespaces go first.
 const SLOW_DECISION: Duration = Duration::from_millis(100);
 
-/// What is known, and who waits.
+/// The scheduler's state: its view of the cluster and its queue of pods.
 #[derive(Default)]
 pub struct State {
     pub cluster: Cluster,
     pub queue: Queue,
     pub profiles: Profiles,
     equivalence_cache: EquivalenceCache,
-    /// Rotates the order in which nodes are looked at.
+    /// The position at which the next search begins, which rotates the order in which nodes are evaluated.
     start: usize,
     /// The namespace of the last pod, if its decision was slow.
     slow_namespace: Option<String>,
 }
 
-/// What becomes of one pod.
+/// The outcome of a scheduling cycle for one pod.
 pub enum Decision {
-    /// The pod is counted on the node; the tasks come before the binding.
+    /// The pod is assumed on the node. The tasks must complete before it is bound.
     Bind {
         waiting: Waiting,
         node: String,
@@ -77,7 +77,7 @@ impl State {
         }
     }
 
-    /// Takes the next pod and decides; a placed pod is counted on its node at once.
+    /// Pops the next pod from the queue and schedules it. A placed pod is counted on its node at once.
     pub fn decide(&mut self, now: Instant) -> Option<Decision> {
         if let Some(namespace) = self.slow_namespace.take() {
             self.queue.move_back(&namespace, now);
@@ -167,7 +167,7 @@ impl State {
         Ok(tasks)
     }
 
-    /// The pod will not be bound to the node that was chosen for it.
+    /// Undoes the assumption that the pod is on the chosen node, because it will not be bound there.
     pub fn forget(&mut self, pod: &PodInfo, node: &str) {
         for row in RESERVES.iter().rev() {
             (row.unreserve)(&mut self.cluster, pod, node);
@@ -178,7 +178,8 @@ impl State {
     }
 }
 
-/// A panic fails one pod's attempt. A restart of the scheduler would meet the same pod first, again and again.
+/// Returns the failure for an attempt that panicked. Only that attempt fails, because a restarted scheduler would hit the same pod first,
+/// again and again.
 fn panicked() -> Box<Failure> {
     let mut failure = Box::<Failure>::default();
     failure.error.aborted =

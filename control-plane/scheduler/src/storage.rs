@@ -1,8 +1,8 @@
-//! What the scheduler knows about volumes: the part of the cluster that the volume plugins ask.
+//! The scheduler's state about volumes, which the volume plugins query.
 //!
-//! Pure: claims, volumes, classes and what drivers report about nodes come from informers, and beside them stands what was
-//! assumed for pods that are about to be bound. All of it is kept so that a look at one node costs the same in a cluster of
-//! five nodes and in one of five thousand.
+//! Pure: claims, volumes, classes and the drivers' reports about nodes come from informers, and are combined with the bindings assumed for
+//! pods that are about to be bound. Everything is indexed so that evaluating one node costs the same in a cluster of five nodes as in one
+//! of five thousand.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/volumebinding`.
 
@@ -55,12 +55,13 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// The pod is counted on the node from now on.
+    /// Records that the pod uses its claims on the node.
     pub fn add_pod(&mut self, pod: &Arc<PodInfo>, node: &str) {
         self.in_use.add(claims_of(&pod.pod), node);
     }
 
-    /// The pod is no longer counted on the node, or is about to be counted again: now it is bound.
+    /// Removes the pod's use of its claims on the node, and its assumed bindings. It is also called before a newly bound pod is added
+    /// again.
     pub fn remove(&mut self, pod: &PodInfo, node: &str) {
         self.in_use.remove(claims_of(&pod.pod), node);
         self.reserved.release(&pod.key);
@@ -78,8 +79,8 @@ impl Storage {
         self.classes.get(name).map(AsRef::as_ref)
     }
 
-    /// Nobody else is given what was found for the pod's claims on the node. The result signals whenever something about them,
-    /// the node or the pod changes.
+    /// Assumes the bindings found for the pod's claims on the node, so that no other pod gets those volumes. The result is notified
+    /// whenever the claims, the node or the pod change.
     pub fn assume(
         &mut self,
         pod: &ObjectKey,

@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 
-/// A node's number: small, the same as long as the node is known.
+/// A small integer that identifies a node for as long as the scheduler knows it.
 pub type NodeId = u32;
 
-/// The domains of one label.
+/// The topology domains of one node label, and the domain of each node.
 #[derive(Clone, Debug, Default)]
 pub struct Topology {
     of_node: Vec<Option<u32>>,
@@ -35,7 +35,7 @@ impl Topology {
         self.numbers.len() > 2 * self.of_node.len() + 16
     }
 
-    /// The node has this value now, or none.
+    /// Sets the node's value of the topology label, or removes it with `None`.
     pub fn set(&mut self, node: NodeId, value: Option<&str>) {
         let number = value.map(|value| match self.numbers.get(value) {
             Some(number) => *number,

@@ -1,5 +1,5 @@
-//! Which pods belong together: what Services and the owners of pods select. Pods without constraints of their own are
-//! spread by it.
+//! The selectors of Services and of pod owners, which say which pods belong together. Pods without spread constraints of their own are
+//! spread by them.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/helper/spread.go`.
 
@@ -25,7 +25,7 @@ pub struct Workloads {
 }
 
 impl Workloads {
-    /// What selects the pod's companions; none where nothing does.
+    /// Returns the combined selector of the pod's Services and owner, or `None` if it has none.
     pub fn selector(&self, pod: &PodInfo) -> Option<Selector> {
         let services = self.by_label.candidates(&pod.key.namespace, pod.labels());
         let selectors = services.iter().filter_map(|key| self.services.get(&**key));
@@ -65,7 +65,8 @@ fn uid(meta: &ObjectMeta) -> &str {
     meta.uid.as_deref().unwrap_or_default()
 }
 
-/// Owners' selectors hardly ever change, their status does all the time.
+/// Returns whether a change can affect an owner's selector. It filters out status updates, which are frequent while selectors hardly ever
+/// change.
 fn is_new<K: Kind>(change: &Change<K>) -> bool {
     match change {
         Change::Applied {

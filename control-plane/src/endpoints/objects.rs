@@ -1,8 +1,8 @@
-//! What the endpoints of the masters look like. Pure: it must not know who writes them.
+//! Builds the Endpoints and EndpointSlices of the masters. Pure: it must not know who writes them.
 //!
-//! A subset of Endpoints and an EndpointSlice have one list of ports each, so masters on different ports need several. The
-//! slice `kubernetes` is always there, as clients of Kubernetes expect it, and keeps its port as long as a master has that;
-//! further slices are named after their ports.
+//! A subset of Endpoints and an EndpointSlice each have one list of ports, so masters on different ports need several. The slice
+//! `kubernetes` always exists, as Kubernetes clients expect, and keeps its port as long as any master uses that port. Additional slices are
+//! named after their ports.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -17,7 +17,7 @@ use super::{NAME, NAMESPACE};
 
 const PORT: (&str, &str) = ("https", "TCP");
 const SERVICE: (&str, &str) = ("kubernetes.io/service-name", NAME);
-/// On the further slices: they go when their port does.
+/// The label on the additional EndpointSlices, which are deleted when no master uses their port any more.
 const MANAGED_BY: (&str, &str) = ("endpointslice.kubernetes.io/managed-by", "xebec");
 
 pub(super) fn metadata(name: String, labels: &[(&str, &str)]) -> ObjectMeta {
@@ -32,7 +32,7 @@ pub(super) fn metadata(name: String, labels: &[(&str, &str)]) -> ObjectMeta {
     }
 }
 
-/// One subset for each port.
+/// Builds one Endpoints subset for each port of the masters.
 pub(super) fn subsets(masters: &[SocketAddr]) -> Vec<EndpointSubset> {
     let mut by_port = BTreeMap::<u16, Vec<IpAddr>>::new();
     for master in masters {
@@ -59,7 +59,7 @@ pub(super) fn subsets(masters: &[SocketAddr]) -> Vec<EndpointSubset> {
     by_port.into_iter().map(subset).collect()
 }
 
-/// What the masters of one slice share.
+/// The address family and port that the masters of one EndpointSlice share.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Group {
     ipv6: bool,
@@ -115,7 +115,7 @@ impl Group {
     }
 }
 
-/// One slice for each port and address family, when these are `held`.
+/// Builds one EndpointSlice for each port and address family of the masters. `held` are the existing slices.
 pub(super) fn slices(masters: &[SocketAddr], held: &[EndpointSlice]) -> Vec<EndpointSlice> {
     let mut groups = BTreeMap::<Group, Vec<IpAddr>>::new();
     for master in masters {
@@ -136,7 +136,7 @@ pub(super) fn slices(masters: &[SocketAddr], held: &[EndpointSlice]) -> Vec<Endp
     groups.iter().map(slice).collect()
 }
 
-/// The slices among those `held` that stand for no master any more.
+/// Returns the existing slices in `held` that are no longer wanted.
 pub(super) fn left_over<'a>(
     held: &'a [EndpointSlice],
     wanted: &[EndpointSlice],
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn each_port_has_a_subset() {
+    fn each_master_port_has_an_endpoints_subset() {
         let masters = parsed("10.0.0.1:6443 10.0.0.1:7443 10.0.0.2:6443");
         let shown: Vec<String> = subsets(&masters)
             .iter()
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn each_port_has_a_slice_and_one_is_always_there() {
+    fn each_master_port_has_a_slice_and_the_kubernetes_slice_always_exists() {
         let mut held = Vec::new();
         let mut check = |masters: &str, expect: &str, left: &str| {
             let wanted = slices(&parsed(masters), &held);

@@ -13,12 +13,12 @@ use tokio::task::coop::{consume_budget, unconstrained};
 
 pub(super) const POLICIES: (&str, &str) = ("networking.k8s.io", "networkpolicies");
 
-/// Makes an update of an object's JSON, and of whether it is deleted.
+/// A function that builds an update from an object's JSON and from whether the object was deleted.
 type Parse = fn(&[u8], bool) -> serde_json::Result<Update>;
 
-/// What nodes must be sent.
+/// A change of the state that must be sent to the nodes.
 pub(super) enum Change {
-    /// Policies last: they may need the pods.
+    /// Incremental updates. Policies come last, because they may depend on the pods.
     Updates(Vec<Update>),
     Everything,
 }
@@ -27,9 +27,9 @@ pub(super) struct Source {
     backend: Arc<dyn Backend>,
     state: State,
     budget: Budget,
-    /// Empty until the first drain.
+    /// The merged watch streams. There are none until the first drain.
     watches: SelectAll<BoxStream<'static, (Parse, RawEvent)>>,
-    /// What [`Self::ready`] has taken from the watches.
+    /// The event that [`Self::ready`] has taken from the watches and that is not applied yet.
     next: Option<(Parse, RawEvent)>,
 }
 
@@ -138,7 +138,7 @@ fn policy(json: &[u8], is_deleted: bool) -> serde_json::Result<Update> {
     })
 }
 
-/// A pod concerns no node until it is scheduled.
+/// Builds the update for a pod's watch event. An unscheduled pod is treated as deleted, because it concerns no node.
 fn pod(json: &[u8], is_deleted: bool) -> serde_json::Result<Update> {
     let pod = Pod::from(&serde_json::from_slice::<core::Pod>(json)?);
     Ok(if is_deleted || pod.node.is_empty() {

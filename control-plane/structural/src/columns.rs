@@ -20,7 +20,7 @@ pub struct PrinterColumn {
     pub column_type: Box<str>,
     pub format: Box<str>,
     pub description: Box<str>,
-    /// 0 is always shown, others only with `-o wide`.
+    /// The column's priority: 0 is always shown, and others only with `-o wide`.
     pub priority: i32,
 }
 
@@ -28,7 +28,7 @@ pub struct PrinterColumn {
 #[derive(Debug, Clone)]
 pub struct Columns {
     headings: Box<[PrinterColumn]>,
-    /// One less than headings: the name needs none.
+    /// The JSONPath of each column except the first, which is the name and needs none.
     paths: Box<[JsonPath]>,
 }
 
@@ -62,7 +62,7 @@ fn age_heading() -> PrinterColumn {
 }
 
 impl Columns {
-    /// From `additionalPrinterColumns`. Columns from the first malformed one on are left out, as upstream does.
+    /// Builds the columns from `additionalPrinterColumns`. As upstream, the first malformed column and all after it are left out.
     pub(crate) fn new(columns: &[Value]) -> Columns {
         let mut headings = vec![name_heading()];
         let mut paths = Vec::new();

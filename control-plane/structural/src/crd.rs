@@ -1,4 +1,4 @@
-//! A CustomResourceDefinition (CRD) in the form in which the server works with it.
+//! A CustomResourceDefinition (CRD), parsed into the form that the server uses.
 //!
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apis/apiextensions`.
 
@@ -24,7 +24,7 @@ pub struct Names {
 }
 
 impl Names {
-    /// Those that a CRD asks for. Older servers stored CRDs without the names that follow from others.
+    /// Returns the names that a CRD requests, including the defaulted ones, which older servers did not store.
     pub(crate) fn requested(object: &Value) -> Names {
         let mut names = Names::new(object.field(&["spec", "names"]));
         if names.singular.is_empty() {
@@ -36,7 +36,7 @@ impl Names {
         names
     }
 
-    /// From `spec.names` or `status.acceptedNames`.
+    /// Reads the names from `spec.names` or `status.acceptedNames`.
     pub(crate) fn new(names: Option<&Value>) -> Names {
         let names = Props(names.unwrap_or(&Value::Null));
         Names {
@@ -50,39 +50,39 @@ impl Names {
     }
 }
 
-/// How objects go from one version to another.
+/// The strategy by which custom resources are converted between versions.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Conversion {
     /// Only `apiVersion` changes. The result goes through [`Schema::fit`] of the other version.
     None,
-    /// A webhook is asked; this is `spec.conversion.webhook` as it is stored.
+    /// A webhook converts the objects. The value is `spec.conversion.webhook` as it is stored.
     Webhook(Arc<Value>),
 }
 
 /// One stored CRD. Made once per change of the CRD and shared.
 #[derive(Debug)]
 pub struct Crd {
-    /// `widgets.example.org`
+    /// The CRD's name, such as `widgets.example.org`.
     pub name: Box<str>,
     pub uid: Box<str>,
     pub group: Box<str>,
-    /// The names under which it is served: those that were accepted, or what it asks for as long as none are.
+    /// The names under which the resource is served: the accepted names, or the requested ones until any are accepted.
     pub names: Names,
-    /// `status.acceptedNames`: what it keeps from other CRDs of its group.
+    /// `status.acceptedNames`: the names that other CRDs of its group cannot use.
     pub accepted: Names,
     pub namespaced: bool,
-    /// In discovery's order: the preferred one first. Some may be neither served nor stored.
+    /// The CRD's versions in discovery order, the preferred one first. Some may be neither served nor stored.
     pub versions: Vec<Arc<Version>>,
     pub conversion: Conversion,
-    /// What was decided about its names (condition `NamesAccepted`); none as long as nobody has.
+    /// The status of the condition `NamesAccepted`, or `None` until it is set.
     pub names_accepted: Option<bool>,
-    /// Whether its resources are served (condition `Established`).
+    /// Whether the CRD's resources are served (condition `Established`).
     pub established: bool,
-    /// Whether it is being deleted: no object can be created any more.
+    /// Whether the CRD is being deleted, so that no more objects can be created.
     pub terminating: bool,
 }
 
-/// What a condition of a stored CRD says; none if it does not have it.
+/// Returns whether a condition of a stored CRD is true, or `None` if the CRD does not have it.
 pub fn condition(object: &Value, condition_type: &str) -> Option<bool> {
     let mut conditions = object.list(&["status", "conditions"]).iter();
     let found = conditions.find(|one| one.text(&["type"]) == condition_type)?;
@@ -95,12 +95,12 @@ pub(crate) fn has_condition(object: &Value, condition_type: &str) -> bool {
 }
 
 impl Crd {
-    /// Makes it of a stored CRD. What is malformed in it (older servers took everything) is left out.
+    /// Parses a stored CRD. Malformed parts are left out, because older servers accepted anything.
     pub fn new(object: &Value) -> Crd {
         Crd::with_text(object, object.to_string().into())
     }
 
-    /// The same, where the object's text is at hand: it is kept until schemas are needed.
+    /// Parses a stored CRD whose JSON text is available. The text is kept until the schemas are needed.
     pub fn with_text(object: &Value, text: Bytes) -> Crd {
         let accepted = Names::new(object.field(&["status", "acceptedNames"]));
         let names = if accepted.plural.is_empty() {
@@ -194,7 +194,7 @@ fn selectable(path: &str) -> SelectableField {
     }
 }
 
-/// Names the best version to go to, if there is a better one.
+/// Builds the default deprecation warning of a version. It recommends the best served version, if there is a better one.
 fn default_warning(group: &str, name: &str, kind: &str, all: &[Value]) -> String {
     let mut warning = format!("{group}/{name} {kind} is deprecated");
     let better = all
@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_stand_in_the_order_of_discovery() {
+    fn crd_versions_are_sorted_in_discovery_order() {
         let object = json!({
             "metadata": {"name": "widgets.example.org", "uid": "u"},
             "spec": {
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_malformed_stops_it() {
+    fn malformed_crd_is_parsed_without_panicking() {
         for object in [
             json!(null),
             json!({"spec": {"versions": [null, 1, {"schema": "x"}]}}),

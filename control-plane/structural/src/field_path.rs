@@ -4,10 +4,11 @@
 
 use crate::props::{Additional, Props};
 
-/// Follows a path from a schema. Returns how messages write it, and the schema there.
+/// Resolves a field path against a schema. Returns the path as messages write it, and the schema at its end.
 ///
 /// # Errors
-/// Upstream's words.
+///
+/// Returns upstream's message if the path is invalid.
 pub(crate) fn resolve<'v>(
     path: &str,
     schema: Props<'v>,
@@ -52,7 +53,7 @@ pub(crate) fn resolve<'v>(
     Ok((written, schema))
 }
 
-/// Dots and brackets, and what is between them. Quotes keep theirs.
+/// Splits a field path into dots, brackets and the names between them. A quoted name stays one token, with its quotes.
 fn tokens(path: &str) -> Vec<&str> {
     let mut tokens = Vec::new();
     let mut rest = path;
@@ -114,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_lead_to_schemas() {
+    fn field_paths_resolve_to_their_schemas() {
         let schema = json!({"properties": {
             "a": {"type": "string"},
             "m": {"additionalProperties": {"type": "integer"}},

@@ -1,4 +1,4 @@
-//! How Go prints values, where upstream's responses contain that.
+//! Formats values as Go prints them, for the places where upstream's responses contain that output.
 
 use api_machinery::{go_json, go_value};
 use serde_json::Value;

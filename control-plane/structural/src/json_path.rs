@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 
 use serde_json::Value;
 
-/// Values that one path may find. A path with several `..` finds each value many times.
+/// The maximum number of values that one path may match. A path with several `..` matches each value many times.
 const MAX_FOUND: usize = 10_000;
 
 /// A parsed path.
@@ -21,22 +21,22 @@ pub(crate) struct JsonPath(Box<[Step]>);
 #[derive(Debug, Clone, PartialEq)]
 enum Step {
     Field(Box<str>),
-    /// `*`
+    /// The wildcard `*`, which selects every child.
     Every,
-    /// `..`
+    /// The recursive descent `..`.
     Recursive,
-    /// `[from:to:by]`
+    /// An array slice, `[from:to:by]`.
     Slice {
         from: Option<i64>,
         to: Option<i64>,
-        /// Whether it is one index, which counts from the end when it is negative.
+        /// Whether the slice is a single index, which counts from the end if it is negative.
         single: bool,
         by: Option<i64>,
     },
     Union(Box<[JsonPath]>),
     Filter {
         left: JsonPath,
-        /// `None` asks whether `left` exists.
+        /// The filter's comparison operator and right operand. `None` tests whether `left` exists.
         compared: Option<(Box<str>, JsonPath)>,
     },
     Literal(Value),
@@ -44,12 +44,12 @@ enum Step {
 
 type Found<'v> = Vec<Cow<'v, Value>>;
 
-/// A path that cannot be followed in this value: an index out of bounds, a filter on what is no list.
+/// The error for a path that cannot be followed in a value: an index out of bounds, or a filter on a value that is not a list.
 #[derive(Debug, PartialEq)]
 pub(crate) struct NotApplicable;
 
 impl JsonPath {
-    /// Everything at the path. Missing fields are no error.
+    /// Returns all values that the path matches. Missing fields are not an error.
     pub(crate) fn find<'v>(&self, value: &'v Value) -> Result<Found<'v>, NotApplicable> {
         self.follow(vec![Cow::Borrowed(value)])
     }
@@ -66,7 +66,7 @@ impl JsonPath {
     }
 }
 
-/// The parts of a value, borrowed as far as it is.
+/// Returns the items of a list or the values of a map, borrowed if `value` is borrowed.
 fn parts<'v>(value: Cow<'v, Value>) -> Found<'v> {
     match value {
         Cow::Borrowed(Value::Array(items)) => items.iter().map(Cow::Borrowed).collect(),
@@ -202,7 +202,7 @@ fn passes(
     })
 }
 
-/// Only values of the same kind can be compared.
+/// Compares two values. Returns `None` unless they are of the same JSON type.
 fn compare(left: &Value, right: &Value) -> Option<Ordering> {
     match (left, right) {
         (Value::String(left), Value::String(right)) => Some(left.cmp(right)),
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_path_is_rejected() {
+    fn invalid_json_paths_are_rejected() {
         for path in [
             ".l[",
             ".l[x]",
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn repeated_descents_end() {
+    fn repeated_recursive_descents_terminate() {
         let wide = json!({"a": (0..2000).map(|n| json!({"a": [n]})).collect::<Vec<_>>()});
         let path = JsonPath::parse("..a..a..a..a..a..a").expect("valid");
         assert_eq!(path.find(&wide).map(|found| found.len()).unwrap_or(0), 0);

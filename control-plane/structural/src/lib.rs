@@ -1,17 +1,16 @@
 //! structural: CustomResourceDefinitions, and the objects that they describe, as pure data and functions.
 //!
-//! Who serves custom resources makes one [`Crd`] of every stored CustomResourceDefinition whenever that changes, and
-//! asks it for everything else. An object in one of its versions goes this way:
+//! The server builds one [`Crd`] from every stored CustomResourceDefinition whenever that changes, and uses it for everything else. An
+//! object in one of its versions passes through these functions:
 //!
 //! - from a client: [`Schema::complete`], then the [`Version`]'s `validate_*`, after the server's own checks of metadata;
 //! - to and from the store: [`Schema::restore`];
-//! - to another version: [`Schema::fit`] of that one;
+//! - to another version: [`Schema::fit`] of that version;
 //! - to a client: [`Columns`], [`Scale`], selectable fields.
 //!
-//! CRDs themselves are objects with rules: [`default_crd`], [`validate_crd`] and the like are the rules
-//! of their kind, and [`next_status`] decides their names and conditions. [`write_openapi_v3`] is what clients read about
-//! their resources. Nothing here does I/O, reads a clock or knows who calls.
-//! Responses and errors are worded as upstream's.
+//! CRDs themselves are defaulted and validated by [`default_crd`], [`validate_crd`] and related functions, and [`next_status`] decides
+//! their names and conditions. [`write_openapi_v3`] publishes their resources' schemas to clients. Nothing here does I/O, reads a clock or
+//! knows its callers. Responses and errors are worded as upstream's.
 //!
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apiserver/schema`.
 

@@ -1,4 +1,4 @@
-//! What the CEL rules of CRDs cost.
+//! Metrics of the cost of the CEL rules of CRDs.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/cel/metrics`.
 

@@ -1,7 +1,6 @@
-//! What OpenAPI documents say of custom resources. Descriptions come from the stored CRD: compiled schemas have none.
+//! The OpenAPI documents of custom resources. Descriptions come from the stored CRD, because compiled schemas have none.
 //!
-//! Paths are those of any kind. Version 2 says less than a schema does, because its readers (kubectl among them) would
-//! misunderstand more.
+//! Paths are generated as for any kind. OpenAPI v2 omits parts of a schema that its readers (kubectl among them) would misinterpret.
 //!
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/controller/openapi/builder`.
 
@@ -22,10 +21,11 @@ const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 const EMBEDDED: &str = "x-kubernetes-embedded-resource";
 const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
 
-/// Writes the v3 document of a group and version: paths and schemas of these definitions, each with its stored object.
+/// Writes the OpenAPI v3 document of a group and version, with the paths and schemas of these CRDs, each given with its stored object.
 ///
 /// # Errors
-/// Those of the writer.
+///
+/// Returns the writer's error.
 pub fn write_openapi_v3(
     definitions: &[(&Crd, &Value)],
     version: &str,
@@ -43,7 +43,7 @@ pub fn write_openapi_v3(
     write_custom_openapi_v3(group, version, &kinds, &schemas, out)
 }
 
-/// What a definition adds to the v2 document: `paths` and `definitions`.
+/// Returns the `paths` and `definitions` that a CRD adds to the OpenAPI v2 document.
 pub fn openapi_v2(crd: &Crd, object: &Value) -> (Map<String, Value>, Map<String, Value>) {
     let served = || crd.versions.iter().filter(|version| version.served);
     let kinds = served().filter_map(|version| kind(crd, &version.name));
@@ -80,7 +80,7 @@ impl Dialect {
         }
     }
 
-    /// A reference with a description. In version 3 nothing may stand beside a reference.
+    /// Builds a schema reference with a description. In OpenAPI v3 a reference may have no sibling fields.
     fn refer(self, name: &str, description: &str) -> Value {
         let reference = json!({"$ref": self.pointer(name)});
         match self {
@@ -124,7 +124,7 @@ struct Descriptions {
     metadata: String,
 }
 
-/// What is said of the fields that every resource has.
+/// Returns the descriptions of the fields that every resource has.
 fn descriptions() -> &'static Descriptions {
     static DESCRIPTIONS: LazyLock<Descriptions> = LazyLock::new(|| {
         let of = |field| field_description("io.k8s.api.apps.v1.ControllerRevision", field);
@@ -189,7 +189,7 @@ fn list(crd: &Crd, name: &str, dialect: Dialect) -> Value {
     })
 }
 
-/// Brings a schema and all within it into the form that is published.
+/// Converts a schema and its nested schemas to the form that is published in this OpenAPI version.
 fn adapt(schema: &mut Value, dialect: Dialect) {
     let Value::Object(map) = schema else {
         return;
@@ -221,7 +221,7 @@ fn adapt(schema: &mut Value, dialect: Dialect) {
     }
 }
 
-/// Readers that do not know `x-kubernetes-int-or-string` are given the two types.
+/// Spells out the two types of `x-kubernetes-int-or-string`, for readers that do not know that extension.
 fn state_either(map: &mut Map<String, Value>) {
     let either = json!([{"type": "integer"}, {"type": "string"}]);
     if map.get(INT_OR_STRING) != Some(&Value::Bool(true)) || map.get("anyOf") == Some(&either) {
@@ -245,7 +245,7 @@ fn state_either(map: &mut Map<String, Value>) {
     }
 }
 
-/// Takes out what version 2 does not know, and types that its readers would hold against valid objects.
+/// Reduces a schema for OpenAPI v2. It removes keywords that v2 lacks, and types that would make its readers reject valid objects.
 fn say_less(map: &mut Map<String, Value>) {
     for field in ["allOf", "oneOf", "anyOf", "not"] {
         map.shift_remove(field);
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schema_that_was_never_checked_is_published_too() {
+    fn malformed_schema_that_was_never_validated_is_still_published() {
         for schema in [
             json!({"type": "object", "properties": false}),
             json!({"type": "object", "properties": []}),
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn version_3_says_all_that_the_schema_says() {
+    fn openapi_v3_publishes_the_whole_schema() {
         let found = published(
             json!({"type": "object", "properties": {
                 "port": {"description": "A port.", "x-kubernetes-int-or-string": true},
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn documents_define_what_they_refer_to() {
+    fn openapi_documents_have_no_dangling_references() {
         let object = json!({"spec": {
             "group": "example.org",
             "names": {"plural": "widgets", "kind": "Widget", "listKind": "WidgetList"},
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn version_2_says_nothing_that_misleads() {
+    fn openapi_v2_omits_what_would_mislead_its_readers() {
         let found = published(
             json!({"type": "object", "required": ["a", "b"], "properties": {
                 "a": {"type": "string", "nullable": true},

@@ -1,4 +1,4 @@
-//! A schema as it stands in a CRD (`JSONSchemaProps`), read field by field. What is malformed counts as unset.
+//! A view of a schema in a CRD (`JSONSchemaProps`), read field by field. Malformed fields are treated as unset.
 //!
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apis/apiextensions/types_jsonschema.go`.
 
@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Props<'v>(pub(crate) &'v Value);
 
-/// `additionalProperties`
+/// The value of a schema's `additionalProperties`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Additional<'v> {
     Allowed(bool),
@@ -54,12 +54,12 @@ impl<'v> Props<'v> {
         self.get(name)?.as_object()
     }
 
-    /// A keyword that holds one schema.
+    /// Returns the schema that the keyword `name` holds.
     pub(crate) fn schema(self, name: &str) -> Option<Props<'v>> {
         self.get(name).filter(|value| value.is_object()).map(Props)
     }
 
-    /// A keyword that holds a list of schemas.
+    /// Returns the list of schemas that the keyword `name` holds.
     pub(crate) fn schemas(self, name: &str) -> impl Iterator<Item = Props<'v>> {
         self.list(name).iter().map(Props)
     }
@@ -84,7 +84,7 @@ impl<'v> Props<'v> {
         })
     }
 
-    /// `x-kubernetes-list-type`
+    /// Returns the schema's `x-kubernetes-list-type`.
     pub(crate) fn list_type(self) -> Option<&'v str> {
         self.get("x-kubernetes-list-type")?.as_str()
     }
@@ -93,7 +93,7 @@ impl<'v> Props<'v> {
         self.list("x-kubernetes-validations")
     }
 
-    /// Calls back for this schema and all within it, until `found` says yes.
+    /// Returns whether `found` accepts this schema or any schema nested in it. Stops at the first match.
     pub(crate) fn any(self, found: &mut dyn FnMut(Props<'v>) -> bool) -> bool {
         if found(self) {
             return true;

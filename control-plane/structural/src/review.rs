@@ -1,6 +1,6 @@
-//! What a conversion webhook is asked, and how its response is read (`ConversionReview`).
+//! Builds the request to a conversion webhook and validates its response (`ConversionReview`).
 //!
-//! A webhook gets many objects at once. Of their metadata it may change labels and annotations alone.
+//! A webhook gets many objects at once. Of their metadata it may change only labels and annotations.
 //!
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apiserver/conversion/webhook_converter.go`.
 
@@ -11,19 +11,19 @@ use crate::props::Props;
 
 const GROUP: &str = "apiextensions.k8s.io";
 
-/// One question to a conversion webhook.
+/// One request to a conversion webhook.
 #[derive(Debug)]
 pub struct ConversionReview<'o> {
-    /// `apiextensions.k8s.io/v1`, or an older one that the webhook prefers.
+    /// The review's `apiVersion`: `apiextensions.k8s.io/v1`, or an older one that the webhook prefers.
     api_version: String,
     uid: String,
     objects: &'o [Value],
-    /// The `apiVersion` that the objects shall have.
+    /// The `apiVersion` that the objects are to be converted to.
     expected: &'o str,
 }
 
 impl<'o> ConversionReview<'o> {
-    /// `webhook` is `spec.conversion.webhook` of the CRD.
+    /// Creates a review that converts `objects` to the version `expected`. `webhook` is the CRD's `spec.conversion.webhook`.
     pub fn new(webhook: &Value, uid: String, objects: &'o [Value], expected: &'o str) -> Self {
         let mut versions = Props(webhook).texts("conversionReviewVersions");
         let version = versions.find(|version| matches!(*version, "v1" | "v1beta1"));
@@ -35,7 +35,7 @@ impl<'o> ConversionReview<'o> {
         }
     }
 
-    /// The document that is sent.
+    /// Returns the request body to send to the webhook.
     pub fn request(&self) -> Value {
         json!({
             "kind": "ConversionReview",
@@ -76,7 +76,7 @@ impl<'o> ConversionReview<'o> {
             .collect()
     }
 
-    /// How messages call the webhook.
+    /// Returns the webhook's name as error messages show it.
     pub fn name(&self) -> String {
         let first = self.objects.first().unwrap_or(&Value::Null);
         let (version, kind) = (first.api_version(), first.kind());
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_change_and_other_metadata_stays() {
+    fn conversion_webhook_may_change_labels_but_not_other_metadata() {
         let objects = [widget("v1")];
         let review = ConversionReview::new(&json!({}), "r".into(), &objects, "example.org/v2");
         let request = review.request();
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_responses_are_rejected() {
+    fn malformed_conversion_responses_are_rejected() {
         let objects = [widget("v1")];
         let review = ConversionReview::new(&json!({}), "r".into(), &objects, "example.org/v2");
         let rejected = |reply: Value| review.read(reply).expect_err("an invalid response");

@@ -1,4 +1,4 @@
-//! The `scale` subresource of a custom resource: where its numbers stand in the object.
+//! The `scale` subresource of a custom resource, which maps replica counts to paths in the object.
 //!
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/registry/customresource/etcd.go`.
 
@@ -7,16 +7,16 @@ use api_machinery::{
 };
 use serde_json::{Value, json};
 
-/// What a Scale holds while the object has no number of replicas.
+/// The placeholder for `spec.replicas` in a Scale whose object has no replica count.
 const UNSET: i64 = i32::MIN as i64;
 
 /// Paths of a `scale` subresource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Scale {
-    /// `.spec.replicas`
+    /// The path of the desired replica count in the object, such as `.spec.replicas`.
     pub spec_replicas_path: Box<str>,
     pub status_replicas_path: Box<str>,
-    /// Where the object has its label selector as text, if it has one.
+    /// The path of the object's label selector string, if it has one.
     pub label_selector_path: Option<Box<str>>,
 }
 
@@ -86,10 +86,11 @@ fn text_at<'v>(object: &'v Value, path: &str) -> Result<Option<&'v str>, String>
 }
 
 impl Scale {
-    /// The `autoscaling/v1` Scale of an object.
+    /// Returns the `autoscaling/v1` Scale of an object.
     ///
     /// # Errors
-    /// 500 where the object has no number of replicas or another type of value at a path.
+    ///
+    /// Returns 500 if the object has no replica count, or a value of the wrong type at one of the paths.
     pub fn get(&self, object: &Value) -> Result<Value, Status> {
         let scale = self.get_for_update(object)?;
         if scale.number(&["spec", "replicas"]) == Some(UNSET) {
@@ -100,10 +101,11 @@ impl Scale {
         Ok(scale)
     }
 
-    /// The Scale to which an update applies: as [`Scale::get`], but an object without a number of replicas may get one.
+    /// Returns the Scale to which an update applies. Unlike [`Scale::get`], it accepts an object without a replica count.
     ///
     /// # Errors
-    /// 500 for another type of value at a path.
+    ///
+    /// Returns 500 for a value of the wrong type at one of the paths.
     pub fn get_for_update(&self, object: &Value) -> Result<Value, Status> {
         let desired =
             number_at(object, &self.spec_replicas_path).map_err(Status::internal_error)?;
@@ -131,10 +133,11 @@ impl Scale {
         Ok(scale)
     }
 
-    /// Writes `spec.replicas` of a Scale into the object.
+    /// Writes a Scale's `spec.replicas` into the object.
     ///
     /// # Errors
-    /// 400 where the Scale has none, 500 where the object has another type of value above the path.
+    ///
+    /// Returns 400 if the Scale has no replica count, and 500 if a parent of the path has the wrong type in the object.
     pub fn set(&self, object: &mut Value, scale: &Value) -> Result<(), Status> {
         let replicas = scale.number(&["spec", "replicas"]).unwrap_or_default();
         if replicas == UNSET {
@@ -148,12 +151,12 @@ impl Scale {
         Ok(())
     }
 
-    /// Checks the number that users want.
+    /// Validates the object's desired replica count.
     pub(crate) fn check_spec(&self, object: &Value, errors: &mut FieldErrors) {
         check_number(object, &self.spec_replicas_path, errors);
     }
 
-    /// Checks what the status says.
+    /// Validates the replica count and the label selector in the object's status.
     pub(crate) fn check_status(&self, object: &Value, errors: &mut FieldErrors) {
         check_number(object, &self.status_replicas_path, errors);
         if let Some(path) = &self.label_selector_path
@@ -191,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_go_both_ways() {
+    fn scale_reads_and_writes_the_replica_count() {
         let mut object = json!({
             "metadata": {"name": "one", "uid": "u"},
             "spec": {"replicas": 2},
@@ -206,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_without_a_number_has_no_scale_but_may_get_one() {
+    fn object_without_a_replica_count_has_no_scale_but_can_be_given_one() {
         let mut object = json!({"metadata": {"name": "one"}});
         let status = scale().get(&object).expect_err("no replicas");
         let why =
@@ -224,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn other_types_are_rejected() {
+    fn invalid_values_at_the_scale_paths_are_rejected() {
         let mut errors = FieldErrors::new();
         let object = json!({"spec": {"replicas": -1}, "status": "x"});
         scale().check_spec(&object, &mut errors);

@@ -1,4 +1,4 @@
-//! A structural schema, compiled: small, shared where parts are equal, without descriptions.
+//! A compiled structural schema. It is compact, shares equal parts, and has no descriptions.
 //!
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apiserver/schema`.
 
@@ -39,19 +39,19 @@ pub(crate) use path::EMPTY_PATH;
 /// The schema of one version. Clones share it.
 #[derive(Debug, Clone)]
 pub struct Schema {
-    /// Those of the whole CRD.
+    /// The schemas of all versions of the CRD.
     all: Arc<Schemas>,
     /// The index of the version in `spec.versions`.
     index: usize,
 }
 
 impl Schema {
-    /// That of a version of a CRD.
+    /// Returns the schema of the CRD version at `index`, which is compiled when it is first needed.
     pub(crate) fn later(all: Arc<Schemas>, index: usize) -> Schema {
         Schema { all, index }
     }
 
-    /// One that is needed at once.
+    /// Compiles a schema immediately.
     pub(crate) fn new(schema: Props<'_>) -> Schema {
         Schema {
             all: Arc::new(Schemas::compiled(Compiler::default().node(schema))),
@@ -59,34 +59,37 @@ impl Schema {
         }
     }
 
-    /// What the schema was compiled to.
+    /// Returns the root node of the compiled schema.
     pub(crate) fn node(&self) -> &Node {
         self.all.get(self.index)
     }
 
-    /// Of a document that is no CRD's: what OpenAPI says of a kind, with everything in it that it refers to.
+    /// Compiles a schema that does not come from a CRD: a kind's OpenAPI schema, which must contain everything that it refers to.
     pub fn of_document(schema: &Value) -> Schema {
         Schema::new(Props(schema))
     }
 
-    /// For expressions about whole objects.
+    /// Returns the schema as a CEL resource type, for expressions about whole objects.
     pub fn as_resource(&self) -> cel::Resource<'_> {
         cel::Resource(self.node())
     }
 
-    /// Brings an object from a client into its stored form: metadata is decoded, unknown fields and meaningless nulls go,
-    /// defaults come. Returns what went, for `fieldValidation`.
+    /// Brings an object from a client into its stored form: decodes its metadata, prunes unknown fields and meaningless nulls, and applies
+    /// defaults. Returns the pruned fields, for `fieldValidation`.
     ///
     /// # Errors
-    /// Malformed metadata, of the object or of one that is embedded in it; defaults that make it larger than a request may be.
+    ///
+    /// Fails if the metadata of the object or of an embedded resource is malformed, or if defaults make the object larger than a request
+    /// may be.
     pub fn complete(&self, object: &mut Value) -> Result<Vec<StrictError>, DecodeError> {
         self.completed(object, false)
     }
 
-    /// The same for the result of a server-side apply. As upstream, it keeps its nulls, which validation then rejects.
+    /// Like [`Schema::complete`], for the result of a server-side apply. As upstream, nulls are kept, and validation then rejects them.
     ///
     /// # Errors
-    /// As [`Schema::complete`].
+    ///
+    /// Fails like [`Schema::complete`].
     pub fn complete_applied(&self, object: &mut Value) -> Result<Vec<StrictError>, DecodeError> {
         self.completed(object, true)
     }
@@ -104,14 +107,14 @@ impl Schema {
         Ok(unknown)
     }
 
-    /// Takes out of an object that comes from another version what this one does not have. Defaults do not come: those of the
-    /// version in which a client wrote the object are in it, and those of the version in which it is stored.
+    /// Prunes the fields that this version does not have from an object that comes from another version. It applies no defaults: the object
+    /// has those of the version in which a client wrote it, and of the version in which it is stored.
     pub fn fit(&self, object: &mut Value) {
         // Nothing is rejected, hence nothing fails.
         let _ = complete::fit(object, self.node(), Malformed::Drop, false);
     }
 
-    /// The same for an object from the store, which may have been written under another schema: malformed metadata goes, too.
+    /// Prunes and defaults an object from the store, which may have been written under another schema. Malformed metadata is dropped too.
     pub fn restore(&self, object: &mut Value) {
         self.fit(object);
         self.fill(object);
@@ -120,24 +123,24 @@ impl Schema {
         }
     }
 
-    /// Fills in defaults alone; none if they would make the object larger than a request may be.
+    /// Applies defaults without pruning. It applies none if they would make the object larger than a request may be.
     pub fn fill(&self, object: &mut Value) {
         if default_size::defaults_fit(object, self.node()) {
             complete::fill(object, self.node());
         }
     }
 
-    /// The whole object, for server-side apply.
+    /// Returns a cursor at the root of the object, for server-side apply.
     pub fn root(&self) -> Cursor<'_> {
         Cursor::root(self.node())
     }
 
-    /// Whether a value of the field `prefix` (empty for the object itself) satisfies the schema there.
+    /// Validates a whole object against the schema. `old` is the object before an update.
     pub(crate) fn check(&self, value: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
         check::check(self.node(), value, old, "", errors);
     }
 
-    /// The same for `status` alone.
+    /// Validates an object's `status` against the schema of that field.
     pub(crate) fn check_status(
         &self,
         status: &Value,
@@ -158,7 +161,7 @@ impl Schema {
         lists::check_unique(object, self.node(), &path::OBJECT, errors);
     }
 
-    /// Whether the defaults of the schema satisfy it; `schema` is what this was compiled from.
+    /// Validates the schema's defaults against the schema. `schema` is the source that this was compiled from.
     pub(crate) fn check_defaults(
         &self,
         schema: Props<'_>,
@@ -173,7 +176,7 @@ impl Schema {
         self.node().flags.rules
     }
 
-    /// Evaluates `x-kubernetes-validations`; returns messages about rules that were broken before.
+    /// Evaluates `x-kubernetes-validations`. Returns warnings for the rules that were already violated before the update.
     pub(crate) fn evaluate(
         &self,
         object: &Value,

@@ -1,4 +1,4 @@
-//! What becomes of a CRD: whether its names are free, and its conditions.
+//! Computes the status of a CRD: its accepted names and its conditions.
 //!
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/controller/status/naming_controller.go`.
 
@@ -11,13 +11,13 @@ use crate::validation::{
     approval_condition, conversion_is_sound, storage_versions, structural_violations,
 };
 
-/// Keeps a deleted CRD until its objects are gone.
+/// The finalizer that keeps a deleted CRD until its objects are gone.
 pub const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
 
 /// A condition: type, status, reason, message.
 type Condition<'c> = (&'c str, &'c str, &'c str, &'c str);
 
-/// Sets a condition. Its time changes with its status only.
+/// Sets a condition. Its transition time changes only when its status does.
 fn set_condition(status: &mut Value, condition: Condition<'_>, now: Timestamp) {
     let (condition_type, state, reason, message) = condition;
     let mut conditions = status.list(&["conditions"]).to_vec();
@@ -45,8 +45,8 @@ fn set_condition(status: &mut Value, condition: Condition<'_>, now: Timestamp) {
     status.set(&["conditions"], conditions);
 }
 
-/// The status that a stored CRD should have, or `None` where it has it. `taken` are the accepted names of all other
-/// CRDs of its group; when names become free, others of the group are worth asking again.
+/// Returns the status that a stored CRD should have, or `None` if it already has it. `taken` are the accepted names of all other CRDs of
+/// its group. When names become free, call this again for those CRDs.
 pub fn next_status<'a>(
     object: &Value,
     taken: impl IntoIterator<Item = &'a Names>,
@@ -114,18 +114,19 @@ pub fn next_status<'a>(
     (status != before).then_some(status)
 }
 
-/// The schemas were checked when the CRD was established, and validation accepts only structural ones in their place.
+/// Returns whether the CRD's schemas are known to be structural. They were checked when it was established, and validation accepts only
+/// structural ones as replacements.
 fn is_known_structural(object: &Value) -> bool {
     has_condition(object, "Established") && !has_condition(object, "NonStructuralSchema")
 }
 
-/// A name: its field, the reason if it is taken, the one that is asked for and the one that the CRD has.
+/// One name of a CRD: its field, the condition's reason if it conflicts, the requested value and the currently accepted value.
 type Name<'n> = (&'n str, &'static str, &'n str, &'n str);
 
 /// Why a name was not accepted: reason and message.
 type Conflict = (&'static str, String);
 
-/// Takes over the names that are free into `next`; returns why others are not.
+/// Copies the requested names that are free into `next`. Returns the conflict if any name is taken.
 fn take_names(object: &Value, taken: &[&Names], next: &mut Value) -> Option<Conflict> {
     let resources = |name: &str| {
         let short = |names: &Names| names.short_names.iter().any(|short| &**short == name);
@@ -189,7 +190,7 @@ fn take_names(object: &Value, taken: &[&Names], next: &mut Value) -> Option<Conf
     of_kinds.or(Some(("ShortNamesConflict", message)))
 }
 
-/// Decides about the names of a CRD.
+/// Updates the accepted names and the naming conditions in a CRD's status.
 fn accept_names(object: &Value, taken: &[&Names], status: &mut Value, now: Timestamp) {
     let accepted = object.field(&["status", "acceptedNames"]).cloned();
     let mut next = accepted.unwrap_or_else(|| json!({}));
@@ -214,7 +215,7 @@ fn accept_names(object: &Value, taken: &[&Names], status: &mut Value, now: Times
     }
 }
 
-/// Takes over a list of names as it stands in `spec`.
+/// Copies a list of names from `spec` into the accepted names.
 fn copy_names(object: &Value, field: &str, accepted: &mut Value) {
     match object.field(&["spec", "names", field]) {
         Some(names) => accepted[field] = names.clone(),
@@ -291,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_others_are_rejected() {
+    fn names_taken_by_other_crds_are_rejected() {
         let taken = Names::new(Some(
             &json!({"plural": "gadgets", "shortNames": ["w"], "kind": "Widget"}),
         ));
@@ -311,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_older_server_took_is_reported() {
+    fn non_structural_schema_from_an_older_server_is_reported_in_a_condition() {
         let mut object = crd(json!({"plural": "widgets", "kind": "Widget"}));
         object["spec"]["versions"][0]["schema"] = json!({"openAPIV3Schema": {"properties": {}}});
         let status = next_status(&object, [], NOW).expect("it has none");
@@ -323,7 +324,7 @@ mod tests {
         );
     }
 
-    /// About half of them are structural.
+    /// Generates schemas for `spec`, about half of which are structural.
     fn any_spec() -> impl Strategy<Value = Value> {
         let fields = proptest::sample::select(vec![
             json!({"type": "string"}),
@@ -346,7 +347,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn after_valid_updates_the_condition_is_what_a_full_check_finds(stored in any_spec(), updates in vec(any_spec(), 1..6)) {
+        fn after_valid_updates_the_structural_condition_matches_a_full_check(stored in any_spec(), updates in vec(any_spec(), 1..6)) {
             let mut object = json!({"metadata": {"name": "widgets.example.org"}, "spec": stored});
             object["status"] = next_status(&object, [], NOW).expect("it has none");
             for spec in updates {
@@ -366,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deletion_keeps_the_crd() {
+    fn deleting_a_crd_adds_the_cleanup_finalizer_once() {
         let mut object = crd(json!({}));
         begin_termination(&mut object, NOW);
         begin_termination(&mut object, NOW);

@@ -1,8 +1,8 @@
-//! The strategy of the kind CustomResourceDefinition: defaults, what the server sets, what is rejected. Objects have been decoded
+//! The REST strategy of the kind CustomResourceDefinition: defaulting, server-set fields and validation. Objects have already been decoded
 //! by the built-in schema.
 //!
-//! Upstream checks a CRD in another form than users write: what all versions have in common stands at the top of
-//! `spec` there, and errors name it in that location.
+//! Upstream validates a CRD in an internal form, in which the fields that all versions share are at the top of `spec`. Errors name those
+//! fields at that location.
 //!
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apis/apiextensions/validation`.
 
@@ -31,7 +31,7 @@ use names::{Approval, approval};
 use ratchet::Options;
 use spec::Spec;
 
-/// Names that follow from others, and the conversion.
+/// Applies a CRD's defaults: the names that derive from its kind, and the conversion settings.
 pub fn default_crd(object: &mut Value) {
     let kind = object.text(&["spec", "names", "kind"]).to_owned();
     let singular = kind.to_lowercase();
@@ -56,7 +56,7 @@ pub fn default_crd(object: &mut Value) {
     }
 }
 
-/// The names of versions that are marked as the one that is stored.
+/// Returns the names of the versions that are marked as the storage version.
 pub(crate) fn storage_versions(object: &Value) -> impl Iterator<Item = &str> {
     let versions = object.list(&["spec", "versions"]).iter().map(Props);
     versions
@@ -64,14 +64,14 @@ pub(crate) fn storage_versions(object: &Value) -> impl Iterator<Item = &str> {
         .map(|version| version.text("name"))
 }
 
-/// Gives a new CRD the status that nobody has decided about yet, in upstream's form.
+/// Resets the status of a new CRD to upstream's initial form, with no conditions and no accepted names.
 pub fn prepare_crd_create(object: &mut Value) {
     let undecided = json!({"conditions": null, "acceptedNames": {"plural": "", "kind": ""}});
     object.set(&["status"], undecided);
     prepare_crd_update(object);
 }
 
-/// Adds a new storage version to `status.storedVersions`; the rest of the status is the old one already.
+/// Adds a new storage version to `status.storedVersions`. The rest of the status has already been copied from the old CRD.
 pub fn prepare_crd_update(object: &mut Value) {
     let Some(version) = storage_versions(object).next().map(str::to_owned) else {
         return;
@@ -83,7 +83,7 @@ pub fn prepare_crd_update(object: &mut Value) {
     }
 }
 
-/// All that is wrong with a new CRD, except for its metadata. That its name is the right one is checked here, too.
+/// Validates a new CRD, except for its metadata. It also checks that the CRD has the required name.
 pub fn validate_crd(object: &Value, errors: &mut FieldErrors) {
     let required = format!(
         "{}.{}",
@@ -104,7 +104,7 @@ pub fn validate_crd(object: &Value, errors: &mut FieldErrors) {
     }
 }
 
-/// The same for a change. Rules that the old one broke already are not held against the new one.
+/// Validates an update of a CRD. Rules that the old CRD already violated are not enforced.
 pub fn validate_crd_update(object: &Value, old: &Value, errors: &mut FieldErrors) {
     let versions = ["spec", "versions"];
     if !same_option(object.field(&versions), old.field(&versions))
@@ -119,7 +119,7 @@ pub fn validate_crd_update(object: &Value, old: &Value, errors: &mut FieldErrors
     validate_rest(object, Some(old), errors);
 }
 
-/// The rules that need more than the new `spec`.
+/// Validates the parts of a CRD that depend on more than its new `spec`, such as immutable fields.
 fn validate_rest(object: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
     if let Some(old) = old {
         let established = crate::crd::has_condition(old, "Established");
@@ -155,7 +155,7 @@ fn validate_rest(object: &Value, old: Option<&Value>, errors: &mut FieldErrors) 
     }
 }
 
-/// All that is wrong with the status of a CRD.
+/// Validates the status of a CRD.
 pub fn validate_crd_status(object: &Value, errors: &mut FieldErrors) {
     if let Some(accepted) = object.field(&["status", "acceptedNames"]) {
         names::validate_names(
@@ -224,7 +224,7 @@ pub fn crd_warnings(object: &Value, old: Option<&Value>) -> Vec<String> {
         .collect()
 }
 
-/// Formats that are accepted and mean nothing.
+/// Returns the formats in a CRD's schemas that are accepted but have no effect.
 fn unknown_formats(object: &Value) -> Vec<String> {
     let mut found = Vec::new();
     for schema in Spec::new(object).schemas() {
@@ -239,7 +239,7 @@ fn unknown_formats(object: &Value) -> Vec<String> {
     found
 }
 
-/// Why the API of a protected group conforms to the approval policy or does not: status, reason and message of the condition.
+/// Returns the status, reason and message of the condition that says whether an API in a protected group conforms to the approval policy.
 pub(crate) fn approval_condition(object: &Value) -> Option<(&'static str, &'static str, String)> {
     if !names::is_protected(object.text(&["spec", "group"])) {
         return None;
@@ -254,7 +254,7 @@ pub(crate) fn approval_condition(object: &Value) -> Option<(&'static str, &'stat
     Some((status, reason, message))
 }
 
-/// What keeps the schemas of a CRD from being structural.
+/// Returns the violations that keep the schemas of a CRD from being structural.
 pub(crate) fn structural_violations(object: &Value) -> FieldErrors {
     let mut errors = FieldErrors::new();
     if object.flag(&["spec", "preserveUnknownFields"]) {
@@ -275,14 +275,14 @@ pub(crate) fn structural_violations(object: &Value) -> FieldErrors {
     errors
 }
 
-/// Whether every field of a schema has one type.
+/// Returns whether a schema is structural, meaning that every field has exactly one type.
 pub(crate) fn schema_is_structural(schema: Props<'_>) -> bool {
     let mut errors = FieldErrors::new();
     structural::validate(schema, &FieldPath::root(""), &mut errors);
     errors.is_empty() && structural::unsupported(schema).is_none()
 }
 
-/// Whether the certificate authorities of a conversion webhook, if it names any, can be read.
+/// Returns whether the CA bundle of the CRD's conversion webhook, if it has one, can be parsed.
 pub(crate) fn conversion_is_sound(object: &Value) -> bool {
     let authorities = object.text(&["spec", "conversion", "webhook", "clientConfig", "caBundle"]);
     conversion::authorities_problem(authorities).is_none()

@@ -15,18 +15,18 @@ use crate::{Columns, Scale, Schema};
 /// One version of a custom resource.
 #[derive(Debug)]
 pub struct Version {
-    /// `v1`
+    /// The version's name, such as `v1`.
     pub name: Box<str>,
-    /// `example.org/v1`
+    /// The version's `apiVersion`, such as `example.org/v1`.
     pub api_version: Box<str>,
     pub kind: Box<str>,
     pub served: bool,
     /// Whether objects are stored in this version.
     pub storage: bool,
-    /// What users of a deprecated version are warned of.
+    /// The warning for users of this version, if it is deprecated.
     pub deprecation_warning: Option<Box<str>>,
     pub schema: Schema,
-    /// Whether `status` is a subresource: the object's own path does not change it then.
+    /// Whether `status` is a subresource, so that writes to the object itself do not change it.
     pub has_status: bool,
     pub scale: Option<Scale>,
     pub columns: Columns,
@@ -35,8 +35,8 @@ pub struct Version {
 }
 
 impl Version {
-    /// All that is wrong with a new object, except for its metadata, whose errors stand in `errors` already. Also checks
-    /// `apiVersion` and `kind`.
+    /// Validates a new object, including its `apiVersion` and `kind`. Its metadata is not checked here: those errors are already in
+    /// `errors`.
     pub fn validate_create(&self, object: &Value, errors: &mut FieldErrors) {
         if self.check_type(object, errors) {
             self.schema.check(object, None, errors);
@@ -50,8 +50,8 @@ impl Version {
         self.check_rules(object, None, errors);
     }
 
-    /// The same for an update: what was invalid before and has not changed is let through (KEP-4008). Rules that were broken
-    /// before come back as messages for the user's `Warning` headers.
+    /// Validates an update. Invalid values that have not changed are accepted (KEP-4008). Returns messages for the user's `Warning` headers
+    /// about the rules that were already violated.
     pub fn validate_update(
         &self,
         object: &Value,
@@ -70,7 +70,7 @@ impl Version {
         self.check_rules(object, Some(old), errors)
     }
 
-    /// The same for an update through `status`.
+    /// Validates an update through the `status` subresource, and returns warnings about the rules that were already violated.
     pub fn validate_status_update(
         &self,
         object: &Value,
@@ -130,7 +130,7 @@ impl Version {
         }
     }
 
-    /// Evaluates `x-kubernetes-validations`, unless the object is too wrong for that.
+    /// Evaluates `x-kubernetes-validations`, unless earlier errors make the object unfit for evaluation.
     fn check_rules(
         &self,
         object: &Value,
@@ -153,7 +153,7 @@ impl Version {
     }
 }
 
-/// Errors after which the values of an object may not be what rules expect.
+/// Returns whether an error prevents the evaluation of rules, because the object's values may then not be what the rules expect.
 fn blocks_rules(error: &FieldError) -> bool {
     matches!(
         error.error_type,

@@ -1,4 +1,4 @@
-//! What is said of wrong CRDs. The expected words are upstream's.
+//! Tests of the errors for invalid CRDs. The expected messages are upstream's.
 
 use api_machinery::FieldErrors;
 use serde_json::{Value, json};
@@ -30,7 +30,7 @@ fn errors(object: &Value) -> Vec<String> {
 }
 
 #[test]
-fn names_follow_from_the_kind() {
+fn crd_names_are_defaulted_from_the_kind() {
     let object = crd(json!({"type": "string"}));
     assert_eq!(errors(&object), Vec::<String>::new());
     assert_eq!(object["spec"]["names"]["singular"], "widget");
@@ -40,7 +40,7 @@ fn names_follow_from_the_kind() {
 }
 
 #[test]
-fn schemas_are_structural() {
+fn crd_schemas_must_be_structural() {
     let text = json!({"type": "string"});
     let cases = [
         (
@@ -80,7 +80,7 @@ fn schemas_are_structural() {
 }
 
 #[test]
-fn what_was_taken_before_stays_changeable() {
+fn crd_with_an_existing_violation_can_still_be_updated() {
     let item = json!({"type": "object", "properties": {"b": {"type": "string"}}});
     let old = crd(json!({"type": "array", "items": item, "x-kubernetes-list-type": "set"}));
     assert_eq!(errors(&old).len(), 1);
@@ -98,7 +98,7 @@ fn what_was_taken_before_stays_changeable() {
     );
 }
 
-/// Lists within lists, each with ten items by default.
+/// Builds a schema of nested lists, each of which defaults to ten items.
 fn nested_defaults(depth: usize) -> Value {
     let leaf = json!({"type": "string", "default": "a"});
     (0..depth).fold(leaf, |inner, _| {
@@ -108,7 +108,7 @@ fn nested_defaults(depth: usize) -> Value {
 }
 
 #[test]
-fn a_default_with_its_own_defaults_is_no_larger_than_a_request() {
+fn default_with_its_nested_defaults_may_not_exceed_the_request_size() {
     assert_eq!(errors(&crd(nested_defaults(4))), Vec::<String>::new());
     let found = errors(&crd(nested_defaults(25)));
     let expected =
@@ -150,7 +150,7 @@ fn defaults_never_make_an_object_larger_than_a_request() {
 }
 
 #[test]
-fn the_patterns_of_a_crd_have_one_limit_together() {
+fn patterns_of_a_crd_share_one_total_limit() {
     let with = |count: usize, pattern: &dyn Fn(usize) -> String| {
         let field = |n: usize| {
             (

@@ -1,4 +1,4 @@
-//! Rules that schemas state as expressions. The expected words are upstream's.
+//! Tests of the CEL rules in schemas. The expected messages are upstream's.
 
 use api_machinery::FieldErrors;
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ fn words(errors: &FieldErrors) -> Vec<String> {
     errors.iter().map(ToString::to_string).collect()
 }
 
-/// A text with one rule.
+/// Builds the schema of a string with one rule.
 fn text(rule: Value) -> Value {
     json!({"type": "string", "maxLength": 20, "x-kubernetes-validations": [rule]})
 }
@@ -69,7 +69,7 @@ fn properties() -> Value {
 }
 
 #[test]
-fn broken_rules_are_reported() {
+fn violated_cel_rules_are_reported() {
     let crd = crd(&properties());
     let mut errors = FieldErrors::new();
     validate_crd(&crd, &mut errors);
@@ -128,7 +128,7 @@ fn broken_rules_are_reported() {
 }
 
 #[test]
-fn rules_may_compare_with_what_was_before() {
+fn transition_rules_can_compare_with_the_old_value() {
     let crd = Crd::new(&crd(&properties()));
     let version = crd.version("v1").expect("v1");
     let items = |first: &str, second: &str| json!({"list": [{"k": first, "v": first}, {"k": second, "v": "y"}]});

@@ -1,4 +1,4 @@
-//! What becomes of objects, and what is said of wrong ones. The expected words are upstream's.
+//! Tests of how custom resources are pruned, defaulted and validated. The expected messages are upstream's.
 
 use api_machinery::{FieldErrors, strict_decoding_message};
 use serde_json::{Value, json};
@@ -33,7 +33,7 @@ fn object(spec: &Value) -> Value {
 }
 
 #[test]
-fn unknown_fields_go_and_defaults_come() {
+fn unknown_fields_are_pruned_and_defaults_applied() {
     let known = json!({"type": "object", "properties": {"k": {"type": "integer", "default": 6}}});
     let crd = crd(&json!({
         "a": {"type": "string", "default": "x"},
@@ -104,7 +104,7 @@ fn unknown_fields_go_and_defaults_come() {
 }
 
 #[test]
-fn another_version_gives_no_defaults() {
+fn conversion_to_another_version_applies_no_defaults() {
     let crd = crd(&json!({"a": {"type": "string"}, "b": {"type": "string", "default": "x"}}));
     let (first, second) = (
         crd.version("v1").expect("v1"),
@@ -200,7 +200,7 @@ fn wrong_others() -> Cases {
 }
 
 #[test]
-fn wrong_values_are_named() {
+fn invalid_values_are_reported_with_upstream_messages() {
     let keyed = json!({"type": "object", "required": ["k"], "properties": {"k": {"type": "string"}, "v": {"type": "string"}}});
     let crd = crd(&json!({
         "set": {"type": "array", "items": {"type": "string"}, "x-kubernetes-list-type": "set"},

@@ -1,4 +1,4 @@
-//! What holds for any schema and any value.
+//! Property tests that hold for any schema and any value.
 
 use api_machinery::{FieldErrors, StrictError, Timestamp};
 use proptest::prelude::*;
@@ -90,7 +90,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn completing_again_changes_nothing(schema in schemas(), spec in values()) {
+    fn pruning_and_defaulting_are_idempotent(schema in schemas(), spec in values()) {
         let object = crd(json!({"type": "object", "properties": {"spec": schema}}));
         let mut errors = FieldErrors::new();
         validate_crd(&object, &mut errors);
@@ -129,7 +129,7 @@ proptest! {
     }
 
     #[test]
-    fn nothing_panics_whatever_is_stored(schema in keywords(), spec in values()) {
+    fn no_stored_schema_causes_a_panic(schema in keywords(), spec in values()) {
         let object = crd(schema);
         let (mut created, mut updated) = (FieldErrors::new(), FieldErrors::new());
         validate_crd(&object, &mut created);
@@ -152,7 +152,7 @@ proptest! {
     }
 }
 
-/// Anything with the keywords of schemas.
+/// Generates arbitrary JSON that uses the keywords of schemas.
 fn keywords() -> impl Strategy<Value = Value> {
     const KEYWORDS: [&str; 22] = [
         "type",

@@ -1,7 +1,7 @@
-//! IP addresses and networks in fields: which texts are rejected, and of which the user is warned.
+//! Validation of, and warnings about, IP addresses and CIDRs in fields.
 //!
-//! Addresses were once read with leading zeros, which other software takes for octal numbers. Such texts are rejected with a
-//! message that says so; objects that have them already keep them.
+//! Addresses were once accepted with leading zeros, which other software reads as octal numbers. Such values are now rejected with a
+//! message that says so, but objects that already have them keep them.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/validation/ip.go`.
 
@@ -15,7 +15,7 @@ use super::checks::Errors;
 const NO_ADDRESS: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
 const NO_NETWORK: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
 
-/// The address that a text means, also one with leading zeros. An IPv4 address within IPv6 counts as IPv4.
+/// Parses an IP address, allowing leading zeros. An IPv4-mapped IPv6 address is returned as IPv4.
 pub(super) fn parse_ip(text: &str) -> Option<IpAddr> {
     let exact = text.parse::<IpAddr>();
     let address = exact.or_else(|_| without_leading_zeros(text).parse());
@@ -39,7 +39,7 @@ fn without_leading_zeros(text: &str) -> String {
     plain.collect()
 }
 
-/// A network, and the address that stood before its length.
+/// Parses a CIDR into the address before the slash and its network.
 pub(super) fn parse_cidr(text: &str) -> Option<(IpAddr, IpNet)> {
     let (address, length) = text.split_once('/')?;
     if length.is_empty() || !length.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -60,12 +60,12 @@ pub(super) fn parse_cidr(text: &str) -> Option<(IpAddr, IpNet)> {
     Some((address, IpNet::new(address, length).ok()?.trunc()))
 }
 
-/// Whether an IPv4 address stands there in the form of IPv6.
+/// Returns whether the text is an IPv4-mapped IPv6 address.
 fn is_wrapped(text: &str) -> bool {
     matches!(text.parse(), Ok(IpAddr::V6(address)) if address.to_ipv4_mapped().is_some())
 }
 
-/// What is wrong with the address in a field that once took any spelling.
+/// Returns the error for an invalid IP address in a legacy field, which once accepted any spelling.
 fn ip_error(text: &str) -> Option<&'static str> {
     if parse_ip(text).is_none() {
         Some(NO_ADDRESS)
@@ -78,14 +78,14 @@ fn ip_error(text: &str) -> Option<&'static str> {
     }
 }
 
-/// An address in any spelling but ambiguous ones. Returns whether it is one.
+/// Validates an IP address in a legacy field, which accepts any unambiguous spelling. Returns whether it is valid.
 pub(super) fn legacy_ip(text: &str, path: &FieldPath<'_>, errors: &mut Errors) -> bool {
     let problem = ip_error(text);
     errors.extend(problem.map(|why| FieldError::invalid(path, text, why)));
     problem.is_none()
 }
 
-/// What is wrong with an address that must be spelled as it is printed.
+/// Returns the error for an IP address that is invalid or not in canonical form.
 pub fn canonical_ip_error(text: &str) -> Option<String> {
     if let Some(why) = ip_error(text) {
         return Some(why.to_owned());
@@ -94,7 +94,7 @@ pub fn canonical_ip_error(text: &str) -> Option<String> {
     (form != text).then(|| format!("must be in canonical form ({})", go_quote(&form)))
 }
 
-/// A warning of an address that is not spelled as it is printed.
+/// Returns a warning for an IP address that is not in canonical form.
 pub(super) fn ip_warning(path: &FieldPath<'_>, text: &str) -> Option<String> {
     let form = parse_ip(text)?;
     let (quoted, better) = (go_quote(text), go_quote(&form.to_string()));
@@ -107,7 +107,7 @@ pub(super) fn ip_warning(path: &FieldPath<'_>, text: &str) -> Option<String> {
     })
 }
 
-/// What is wrong with the network in a field that once took any spelling.
+/// Returns the error for an invalid CIDR in a legacy field, which once accepted any spelling.
 fn cidr_error(text: &str) -> Option<&'static str> {
     let Some((address, network)) = parse_cidr(text) else {
         return Some(NO_NETWORK);
@@ -124,13 +124,13 @@ fn cidr_error(text: &str) -> Option<&'static str> {
     }
 }
 
-/// A network in any spelling but ambiguous ones.
+/// Validates a CIDR in a legacy field, which accepts any unambiguous spelling.
 pub(super) fn legacy_cidr(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     let problem = cidr_error(text);
     errors.extend(problem.map(|why| FieldError::invalid(path, text, why)));
 }
 
-/// A network that must be spelled as it is printed.
+/// Validates a CIDR that must be in canonical form.
 pub(super) fn canonical_cidr(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     if let Some(why) = cidr_error(text) {
         errors.push(FieldError::invalid(path, text, why));
@@ -143,7 +143,7 @@ pub(super) fn canonical_cidr(text: &str, path: &FieldPath<'_>, errors: &mut Erro
     }
 }
 
-/// Warnings of a network that is not spelled as it is printed, or that could be meant for one address.
+/// Returns warnings for a CIDR that is not in canonical form, or that could be meant as a single address.
 pub(super) fn cidr_warnings(path: &FieldPath<'_>, text: &str) -> Vec<String> {
     let Some((address, network)) = parse_cidr(text) else {
         return Vec::new();
@@ -171,7 +171,7 @@ pub(super) fn cidr_warnings(path: &FieldPath<'_>, text: &str) -> Vec<String> {
     warnings
 }
 
-/// An address to which traffic may be sent: none that only one machine or one link understands.
+/// Validates the IP address of an endpoint. Addresses that are local to one machine or one link are rejected.
 pub(super) fn endpoint_ip(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     let mut reject = |why: &str| errors.push(FieldError::invalid(path, text, why));
     let Some(address) = parse_ip(text) else {
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_read_as_upstream_reads_them() {
+    fn ip_addresses_are_parsed_as_upstream_parses_them() {
         for (text, legacy, canonical, warning) in [
             ("10.0.0.1", "", "", ""),
             ("fe80::a", "", "", ""),
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn networks_are_read_as_upstream_reads_them() {
+    fn cidrs_are_parsed_as_upstream_parses_them() {
         for (text, legacy, canonical, warning) in [
             ("10.0.0.0/8", "", "", ""),
             ("10.0.0.0", NO_NETWORK, NO_NETWORK, ""),
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_can_be_reached_from_elsewhere() {
+    fn endpoint_addresses_must_be_reachable_from_other_machines() {
         for (text, count) in [
             ("10.0.0.1", 0),
             ("0.0.0.0", 1),

@@ -1,4 +1,4 @@
-//! Admission policies and their bindings. Expressions are compiled to find what is wrong with them.
+//! Validation of admission policies and their bindings. Their expressions are compiled to find errors.
 //!
 //! Upstream: `pkg/apis/admissionregistration/validation`.
 
@@ -19,20 +19,20 @@ use super::webhook_rules::rule_with_operations;
 use crate::expressions::{ExpressionCompiler, ReturnType};
 
 const ANNOTATIONS_LIMIT: usize = 20;
-/// To compile an expression takes longer with each variable that it may name.
+/// The maximum number of variables in a policy. Compiling an expression takes longer with each variable that it may refer to.
 const VARIABLES_LIMIT: usize = 1000;
-/// Bytes of the expression of an audit annotation.
+/// The maximum size of an audit annotation's expression, in bytes.
 const ANNOTATION_EXPRESSION_LIMIT: usize = 5 << 10;
 const REASONS: [&str; 3] = ["Forbidden", "Invalid", "RequestEntityTooLarge"];
 const MUTATING_OPERATIONS: [&str; 4] = ["*", "CONNECT", "CREATE", "UPDATE"];
 const ACTIONS: [&str; 3] = ["Audit", "Deny", "Warn"];
 
-/// Policies of either kind.
+/// The REST strategy of validating and mutating admission policies.
 pub(super) struct Policy {
     pub mutating: bool,
 }
 
-/// Bindings of either kind.
+/// The REST strategy of the bindings of validating and mutating admission policies.
 pub(super) struct PolicyBinding {
     pub mutating: bool,
 }

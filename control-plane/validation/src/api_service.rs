@@ -1,4 +1,4 @@
-//! APIServices: who serves a group and version.
+//! Validation of APIServices, which say which server serves a group and version.
 //!
 //! Upstream: `staging/src/k8s.io/kube-aggregator/pkg/apis/apiregistration/validation`.
 
@@ -80,7 +80,7 @@ impl RestStrategy for ApiService {
     }
 }
 
-/// Who serves it: another server behind a Service, or this one.
+/// Validates the backend of an APIService: either another server behind a Service, or this server.
 fn server(object: &Value, spec: &FieldPath<'_>, errors: &mut Errors) {
     let bundle = object.text(&["spec", "caBundle"]);
     let is_insecure = object.flag(&["spec", "insecureSkipTLSVerify"]);
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn local_ones_are_available_at_once() {
+    fn local_api_services_are_available_at_once() {
         let spec = json!({"group": "a.io", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1});
         let kept = stored(&ApiService, service("v1.a.io", spec.clone()));
         assert_eq!(kept["status"]["conditions"][0]["reason"], "Local");
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named_as_upstream_names_it() {
+    fn api_service_errors_match_upstream() {
         let spec = json!({
             "group": "a.io", "version": "v1", "groupPriorityMinimum": 20_001, "versionPriority": 0,
             "insecureSkipTLSVerify": true, "caBundle": "YWJj", "service": {"namespace": "n", "port": 70_000},

@@ -104,13 +104,13 @@ impl RestStrategy for HorizontalPodAutoscaler {
     }
 }
 
-/// What the API version of a reference must name.
+/// The requirement on the group in the `apiVersion` of an autoscaler's object reference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Group {
     Needed,
-    /// The core group has no name.
+    /// The group may be empty, which means the core group.
     MayBeEmpty,
-    /// It is not looked at.
+    /// The API version is not validated.
     Any,
 }
 
@@ -121,7 +121,7 @@ struct Groups {
 }
 
 impl Group {
-    /// Why an API version does not do.
+    /// Returns the reason why `api_version` does not meet the requirement, if it does not.
     fn rejection(self, api_version: &str) -> Option<String> {
         let slashes = api_version.matches('/').count();
         match self {
@@ -135,7 +135,8 @@ impl Group {
     }
 }
 
-/// Replication controllers are all of the core group that can be scaled.
+/// Returns the group requirement for the scale target. The group may be empty only for ReplicationControllers, the only scalable kind of
+/// the core group.
 fn target_group(object: &Value) -> Group {
     match object.text(&["spec", "scaleTargetRef", "kind"]) {
         "ReplicationController" => Group::MayBeEmpty,
@@ -171,7 +172,7 @@ fn validate(object: &Value, fewest: i64, groups: Groups, errors: &mut Errors) {
     behavior::validate(spec, &path, errors);
 }
 
-/// Another object by kind, name and API version.
+/// Validates a reference to another object by kind, name and API version.
 fn reference(target: &Value, group: Group, path: &FieldPath<'_>, errors: &mut Errors) {
     for field in ["kind", "name"] {
         let path = path.child(field);

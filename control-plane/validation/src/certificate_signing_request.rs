@@ -1,5 +1,5 @@
-//! CertificateSigningRequests. Who approves does not sign, and who signs does not approve: `/approval` changes conditions
-//! alone, `/status` neither adds nor changes a decision, and what was decided or issued stays.
+//! Validation of CertificateSigningRequests. Approving and signing are separate: `/approval` changes only conditions, and `/status` can
+//! neither add nor change an approval or denial. A decision or an issued certificate is immutable.
 //!
 //! Upstream: `pkg/registry/certificates/certificates`.
 
@@ -20,7 +20,7 @@ use super::subresources::SubresourceStrategy;
 use super::values::each;
 
 const DECISIONS: [&str; 2] = ["Approved", "Denied"];
-/// Conditions that say what happened: they are true or absent, and they stay.
+/// The condition types that record an outcome. They must be true or absent, and cannot be removed.
 const FINAL: [&str; 3] = ["Approved", "Denied", "Failed"];
 
 pub(super) struct CertificateSigningRequest;
@@ -70,7 +70,7 @@ impl RestStrategy for CertificateSigningRequest {
     }
 }
 
-/// `/approval`.
+/// The strategy of the `/approval` subresource of CertificateSigningRequests.
 pub(super) struct Approval;
 
 impl SubresourceStrategy for Approval {
@@ -88,7 +88,7 @@ fn instances<'v>(object: &'v Value, kind: &'v str) -> impl Iterator<Item = &'v V
     conditions.filter(move |condition| condition.text(&["type"]) == kind)
 }
 
-/// Conditions of a type are as they were, if there are as many.
+/// Resets the conditions of type `kind` to their old values, provided that their number has not changed.
 fn keep_instances(object: &mut Value, old: &Value, kind: &str) {
     if instances(object, kind).count() != instances(old, kind).count() {
         return;
@@ -102,7 +102,7 @@ fn keep_instances(object: &mut Value, old: &Value, kind: &str) {
     }
 }
 
-/// Gives conditions the times that they lack.
+/// Fills in the missing timestamps of the conditions.
 fn times(object: &mut Value, old: &Value, now: Timestamp) {
     let mut since: HashMap<(&str, &str), &str> = HashMap::new();
     for old in old.list(&["status", "conditions"]) {
@@ -128,7 +128,7 @@ fn times(object: &mut Value, old: &Value, now: Timestamp) {
     }
 }
 
-/// What holds for conditions whoever writes them. An error that the old object has is let through.
+/// Validates the conditions, whichever subresource writes them. An error that the old object already has is tolerated.
 fn conditions(object: &Value, old: &Value, errors: &mut Errors) {
     let path = FieldPath::root("status.conditions");
     let before = Types::of(old);
@@ -172,7 +172,7 @@ fn conditions(object: &Value, old: &Value, errors: &mut Errors) {
 /// The types of an object's conditions.
 struct Types<'v> {
     all: HashSet<&'v str>,
-    /// Whether one is there twice.
+    /// Whether any condition type occurs twice.
     doubled: bool,
 }
 
@@ -185,7 +185,7 @@ impl<'v> Types<'v> {
     }
 }
 
-/// A certificate is issued once.
+/// Validates `status.certificate`, which cannot change once it is issued.
 fn certificate(object: &Value, old: &Value, errors: &mut Errors) {
     let of = |object: &Value| object.text(&["status", "certificate"]).to_owned();
     let (new, old) = (of(object), of(old));
@@ -202,7 +202,7 @@ fn certificate(object: &Value, old: &Value, errors: &mut Errors) {
     }
 }
 
-/// What is wrong with certificates in PEM, in base64.
+/// Returns the error for base64-encoded PEM certificates that are invalid.
 fn certificate_error(text: &str) -> Option<String> {
     if text.is_empty() {
         return None;
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_decision_stays() {
+    fn approval_or_denial_cannot_be_changed() {
         let errors = |new: &[&str], old: &[&str]| {
             let (new, old) = (request(new, ""), request(old, ""));
             let mut errors = Errors::new();
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn signers_neither_decide_nor_issue_twice() {
+    fn status_updates_can_neither_approve_nor_replace_the_certificate() {
         let now = Timestamp::UNIX_EPOCH;
         let errors = |mut new: Value, old: &Value| {
             CertificateSigningRequest.prepare_status_update(&mut new, old, now);

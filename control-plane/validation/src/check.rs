@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::RestStrategy;
 
-/// The errors about a new object.
+/// Returns the validation errors for creating the object.
 pub(super) fn created(strategy: &dyn RestStrategy, mut object: Value) -> Vec<String> {
     strategy.default(&mut object);
     strategy.prepare_create(&mut object);
@@ -14,7 +14,7 @@ pub(super) fn created(strategy: &dyn RestStrategy, mut object: Value) -> Vec<Str
     errors.iter().map(ToString::to_string).collect()
 }
 
-/// The errors about a change of an object that was created before.
+/// Returns the validation errors for updating `old` to `object`.
 pub(super) fn updated(strategy: &dyn RestStrategy, mut object: Value, old: &Value) -> Vec<String> {
     let mut old = old.clone();
     strategy.default(&mut old);

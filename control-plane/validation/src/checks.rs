@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 
 pub(super) type Errors = FieldErrors;
 
-/// One error for each message about a value.
+/// Adds one `Invalid` error for each of the messages about a value.
 pub(super) fn invalid_each(
     path: &FieldPath<'_>,
     value: &str,
@@ -24,7 +24,7 @@ pub(super) fn invalid_each(
     );
 }
 
-/// The number in a field must not be negative; an unset one is fine.
+/// Checks that the number in `field` is not negative. An unset field is valid.
 pub(super) fn not_negative(object: &Value, field: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     if let Some(number) = object.number(&[field]).filter(|number| *number < 0) {
         let detail = "must be greater than or equal to 0";
@@ -32,14 +32,14 @@ pub(super) fn not_negative(object: &Value, field: &str, path: &FieldPath<'_>, er
     }
 }
 
-/// A text must be one of a few; `known` in the order in which upstream names them.
+/// Checks that a string is one of `known`, which is given in the order in which upstream lists the values.
 pub(super) fn supported(text: &str, known: &[&str], path: &FieldPath<'_>, errors: &mut Errors) {
     if !known.contains(&text) {
         errors.push(FieldError::not_supported(path, text, known));
     }
 }
 
-/// The text in a field must be one of a few; `supported` in the order in which upstream names them.
+/// Checks that the string in `field` is one of `supported`, which is given in the order in which upstream lists the values.
 pub(super) fn one_of(
     object: &Value,
     field: &str,
@@ -54,7 +54,7 @@ pub(super) fn one_of(
     }
 }
 
-/// As [`one_of`], but the field may be unset, and an empty text is as wrong as any other.
+/// Like [`one_of`], but accepts an unset field. An empty string is rejected like any other unsupported value.
 pub(super) fn one_of_if_set(
     object: &Value,
     field: &str,
@@ -67,7 +67,7 @@ pub(super) fn one_of_if_set(
     }
 }
 
-/// A field may not change. An empty list or map is an unset one.
+/// Checks that the field at `path` has not changed. An empty list or map counts as unset.
 pub(super) fn immutable(object: &Value, old: &Value, path: &[&str], errors: &mut Errors) {
     let filled = |value: &&Value| match value {
         Value::Array(list) => !list.is_empty(),
@@ -84,7 +84,7 @@ pub(super) fn immutable(object: &Value, old: &Value, path: &[&str], errors: &mut
     }
 }
 
-/// A text may not change; an unset one is empty.
+/// Checks that the string at `path` has not changed. An unset string counts as empty.
 pub(super) fn immutable_text(object: &Value, old: &Value, path: &[&str], errors: &mut Errors) {
     let text = object.text(path);
     if text != old.text(path) {
@@ -93,7 +93,7 @@ pub(super) fn immutable_text(object: &Value, old: &Value, path: &[&str], errors:
     }
 }
 
-/// Labels, or what looks like labels, in a field.
+/// Validates a map of labels, or any map with the same syntax.
 pub(super) fn labels(
     labels: Option<&Map<String, Value>>,
     path: &FieldPath<'_>,
@@ -106,7 +106,7 @@ pub(super) fn labels(
     }
 }
 
-/// A `LabelSelector` object.
+/// Validates a `LabelSelector` object.
 pub(super) fn label_selector(selector: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     labels(
         selector.map(&["matchLabels"]),
@@ -149,7 +149,7 @@ pub(super) fn label_selector(selector: &Value, path: &FieldPath<'_>, errors: &mu
     }
 }
 
-/// A port by number or by name.
+/// Validates a port that is given by number or by name.
 pub(super) fn port(object: &Value, field: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     let path = path.child(field);
     match object.field(&[field]) {

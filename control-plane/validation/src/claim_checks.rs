@@ -1,4 +1,5 @@
-//! What a claim asks for, wherever it stands: in a PersistentVolumeClaim, in a StatefulSet's templates, in a pod's volume.
+//! Validation of a volume claim's spec, wherever it appears: in a PersistentVolumeClaim, in a StatefulSet's templates, or in a pod's
+//! volume.
 //!
 //! Upstream: `pkg/apis/core/validation/validation.go`.
 
@@ -17,7 +18,7 @@ const ACCESS_MODES: [&str; 4] = [
 const VOLUME_MODES: [&str; 2] = ["Block", "Filesystem"];
 const CLAIM: &str = "PersistentVolumeClaim";
 
-/// The `spec` of a new claim.
+/// Validates the `spec` of a new claim.
 pub(super) fn claim_spec(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     if spec.list(&["accessModes"]).is_empty() {
         let detail = "at least 1 access mode is required";
@@ -41,7 +42,7 @@ pub(super) fn claim_spec(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors
     class_name(spec, "volumeAttributesClassName", path, errors);
 }
 
-/// What a user should know of the `spec` of a claim.
+/// Returns the warnings for the `spec` of a claim.
 pub(super) fn claim_spec_warnings(spec: &Value, path: &FieldPath<'_>) -> Vec<String> {
     let resources = path.child("resources");
     let warning = |field: &&str| {
@@ -55,7 +56,7 @@ pub(super) fn claim_spec_warnings(spec: &Value, path: &FieldPath<'_>) -> Vec<Str
     ["requests", "limits"].iter().filter_map(warning).collect()
 }
 
-/// The modes that are listed: each must be known, and one of them does not go with others.
+/// Validates the access modes: each must be known, and `ReadWriteOncePod` cannot be combined with others.
 pub(super) fn access_modes(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let path = path.child("accessModes");
     let (mut single, mut others) = (false, false);
@@ -77,7 +78,7 @@ pub(super) fn volume_mode(mode: &Value, path: &FieldPath<'_>, errors: &mut Error
     supported(mode, &VOLUME_MODES, &path.child("volumeMode"), errors);
 }
 
-/// An amount of storage.
+/// Checks that an amount of storage is positive.
 pub(super) fn positive(amount: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let text = amount.as_str().unwrap_or_default();
     if Quantity::parse(text).is_ok_and(|amount| amount.sign() <= 0) {
@@ -92,7 +93,7 @@ fn class_name(spec: &Value, field: &str, path: &FieldPath<'_>, errors: &mut Erro
     }
 }
 
-/// Where the first content comes from: given in an old field, a new one, or in both alike.
+/// Validates a claim's data source, which may be given in the old field `dataSource`, in the new `dataSourceRef`, or identically in both.
 fn data_sources(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let old = spec.field(&["dataSource"]);
     let new = spec.field(&["dataSourceRef"]);
@@ -142,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn claims_are_checked() {
+    fn claim_specs_are_validated() {
         const SIZE: &str = "spec.resources[storage]";
         let spec = |field: &str, value: Value| {
             let mut spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
@@ -192,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_of_bytes_are_reported() {
+    fn fractional_byte_amounts_cause_a_warning() {
         let spec =
             json!({"resources": {"requests": {"storage": "500m"}, "limits": {"storage": "1Gi"}}});
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Conditions of the kind that most statuses have: `metav1.Condition`.
+//! Validation of `metav1.Condition`, the condition type that most statuses use.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/apis/meta/v1/validation`.
 
@@ -17,7 +17,7 @@ const BAD_REASON: &str = "a condition reason must start with alphabetic characte
     'MyName',  or 'ReasonA,ReasonB',  or 'ReasonA:ReasonB', regex used for validation is \
     '[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?')";
 
-/// All conditions of a status; each type may be there once.
+/// Validates all conditions of a status. Each type may occur only once.
 pub(super) fn check(conditions: &[Value], path: &FieldPath<'_>, errors: &mut Errors) {
     let mut seen = HashSet::new();
     for (i, condition) in conditions.iter().enumerate() {

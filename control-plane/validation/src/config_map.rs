@@ -1,4 +1,4 @@
-//! ConfigMaps.
+//! Validation of ConfigMaps.
 //!
 //! Upstream: `pkg/registry/core/configmap`.
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::RestStrategy;
 use super::checks::{Errors, invalid_each};
 
-/// Bytes that all values of a ConfigMap or Secret may have together.
+/// The maximum total size of the values of a ConfigMap or Secret, in bytes.
 pub(super) const MAX_SIZE: usize = 1024 * 1024;
 
 pub(super) struct ConfigMap;
@@ -42,7 +42,7 @@ impl RestStrategy for ConfigMap {
     }
 }
 
-/// What may not change once the object says so itself.
+/// Rejects changes to `fields`, and to `immutable` itself, once the object has `immutable` set.
 pub(super) fn frozen(object: &Value, old: &Value, fields: &[&str], errors: &mut Errors) {
     if !old.flag(&["immutable"]) {
         return;
@@ -58,7 +58,7 @@ pub(super) fn frozen(object: &Value, old: &Value, fields: &[&str], errors: &mut 
     }
 }
 
-/// Bytes behind a base64 text.
+/// Returns the number of bytes that a base64 string decodes to.
 pub(super) fn decoded_length(value: &Value) -> usize {
     let text = value.as_str().unwrap_or_default();
     let padding = text.bytes().rev().take_while(|byte| *byte == b'=').count();
@@ -73,7 +73,7 @@ mod tests {
     use crate::check::{created, updated};
 
     #[test]
-    fn frozen_maps_do_not_change() {
+    fn immutable_config_maps_cannot_be_changed() {
         let old = json!({"metadata": {}, "immutable": true, "data": {"a": "1"}});
         let new = json!({"metadata": {}, "immutable": true, "data": {"a": "2"}});
         assert_eq!(

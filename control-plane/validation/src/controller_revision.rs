@@ -1,4 +1,4 @@
-//! Controller revisions: what a template was at some time, which never changes.
+//! Validation of ControllerRevisions, which are immutable snapshots of a template.
 //!
 //! Upstream: `pkg/registry/apps/controllerrevision`.
 
@@ -38,7 +38,7 @@ mod tests {
     use crate::check::{created, updated};
 
     #[test]
-    fn data_are_objects_and_stay() {
+    fn revision_data_must_be_an_object_and_is_immutable() {
         let revision = |data: Value| json!({"revision": 1, "data": data});
         let good = revision(json!({"spec": {}}));
         assert_eq!(created(&ControllerRevision, good.clone()), [""; 0]);

@@ -1,4 +1,4 @@
-//! CRDs, and the custom resources themselves: both ask the crate `structural`.
+//! The REST strategies of CRDs and of custom resources, which both delegate to the crate `structural`.
 //!
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/registry`.
 

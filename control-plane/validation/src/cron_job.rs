@@ -1,4 +1,4 @@
-//! Cron jobs.
+//! Defaulting and validation of CronJobs.
 //!
 //! Upstream: `pkg/registry/batch/cronjob`.
 
@@ -12,7 +12,7 @@ use super::checks::{Errors, not_negative, one_of};
 use super::values::{fill, fill_text, get_mut};
 use super::{RestStrategy, job, pod_disabled_fields, workload_checks};
 
-/// Longest name, so that the jobs' names still fit a label.
+/// The maximum length of a CronJob's name, so that the names of its Jobs still fit a label.
 const MAX_NAME_LENGTH: usize = 52;
 const TEMPLATE: [&str; 4] = ["spec", "jobTemplate", "spec", "template"];
 
@@ -122,7 +122,7 @@ fn schedule_format(spec: &Value, old: Option<&Value>, path: &FieldPath<'_>, erro
     errors.push(FieldError::invalid(path, text, detail));
 }
 
-/// The spec of the jobs to be made, which get their selectors then.
+/// Validates a CronJob's job template. It has no selector, because each Job gets one when it is created.
 fn job_template(spec: &Value, old: Option<&Value>, path: &FieldPath<'_>, errors: &mut Errors) {
     job::check_spec(spec, old, path, errors);
     if let Some(selector) = spec.field(&["selector"]) {
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_get_their_defaults_when_they_are_made() {
+    fn job_level_defaults_are_not_applied_to_the_job_template() {
         let kept = stored(&CronJob, cron_job(json!({})));
         let spec = &kept["spec"]["jobTemplate"]["spec"];
         assert_eq!(spec.field(&["completions"]), None);
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn schedules_and_zones_are_checked() {
+    fn cron_schedules_and_time_zones_are_validated() {
         for (more, expect) in [
             (json!({}), ""),
             (json!({"timeZone": "Europe/Berlin"}), ""),
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn zones_in_schedules_may_stay() {
+    fn existing_time_zone_prefix_in_a_schedule_is_kept_with_a_warning() {
         let old = cron_job(json!({"schedule": "TZ=UTC 0 0 * * *"}));
         let new = cron_job(json!({"schedule": "TZ=UTC 0 1 * * *"}));
         assert_eq!(updated(&CronJob, new.clone(), &old), [""; 0]);

@@ -1,4 +1,4 @@
-//! What CSI drivers report about themselves: which run on a node, and their storage capacity.
+//! Validation of what CSI drivers report: the drivers that run on a node (CSINode), and their storage capacity (CSIStorageCapacity).
 //!
 //! Upstream: `pkg/apis/storage/validation`.
 
@@ -13,7 +13,7 @@ use super::immutable::immutable_field;
 use super::names;
 use super::node_selectors::label_selector_warnings;
 
-/// Characters of a node's name by which a driver knows it.
+/// The maximum length of the ID by which a CSI driver knows a node.
 const NODE_ID_LIMIT: usize = 256;
 
 pub(super) struct CsiNode;
@@ -124,7 +124,7 @@ mod tests {
     use crate::check::{created, updated};
 
     #[test]
-    fn nodes_keep_what_a_driver_reported() {
+    fn csi_node_driver_entry_is_immutable_except_for_its_allocatable_count() {
         let node = |id: &str, count: i64| {
             json!({"spec": {"drivers": [{"name": "d", "nodeID": id, "topologyKeys": ["zone"],
                 "allocatable": {"count": count}}]}})
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn capacity_is_of_one_class() {
+    fn storage_capacity_cannot_be_negative_or_change_its_class() {
         let old = json!({"storageClassName": "fast", "capacity": "1Gi"});
         let new = json!({"storageClassName": "slow", "capacity": "-1"});
         assert_eq!(

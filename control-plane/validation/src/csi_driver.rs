@@ -1,4 +1,4 @@
-//! CSIDrivers: what a driver needs, and what it can do.
+//! Defaulting and validation of CSIDrivers, which declare a driver's requirements and capabilities.
 //!
 //! Upstream: `pkg/registry/storage/csidriver`.
 
@@ -13,9 +13,9 @@ use super::values::{fill, get_mut, set};
 
 const GROUP_POLICIES: [&str; 3] = ["File", "None", "ReadWriteOnceWithFSType"];
 const LIFECYCLE_MODES: [&str; 2] = ["Persistent", "Ephemeral"];
-/// Seconds between two counts of the volumes that a node can take.
+/// The minimum period, in seconds, between updates of the number of volumes that a node can take.
 const MIN_UPDATE_PERIOD_SECONDS: i64 = 10;
-/// A field of a feature that is off.
+/// The path of a CSIDriver field whose feature gate is disabled, so that it is dropped.
 const LIMIT_SCALING: [&str; 2] = ["spec", "preventPodSchedulingIfMissing"];
 
 pub(super) struct CsiDriver;
@@ -111,7 +111,7 @@ impl RestStrategy for CsiDriver {
     }
 }
 
-/// Tokens of the pod's service account: one for each audience.
+/// Validates a driver's requests for tokens of the pod's service account. Each audience may occur only once.
 fn token_requests(spec: &Value, list: &FieldPath<'_>, errors: &mut Errors) {
     const MIN_TOKEN_SECONDS: i64 = 600;
     const MAX_TOKEN_SECONDS: i64 = 1 << 32;
@@ -142,7 +142,7 @@ mod tests {
     use crate::check::{created, stored, updated};
 
     #[test]
-    fn drivers_are_checked() {
+    fn csi_drivers_are_validated() {
         let driver = |field: &str, value: Value| json!({"spec": {field: value}});
         let token = |audience: &str, seconds: i64| json!({"audience": audience, "expirationSeconds": seconds});
         for (driver, expected) in [
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_belong_into_secrets() {
+    fn csi_driver_with_token_requests_gets_a_warning_only_once() {
         let driver = stored(
             &CsiDriver,
             json!({"spec": {"tokenRequests": [{"audience": "a"}]}}),

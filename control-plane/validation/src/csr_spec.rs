@@ -1,4 +1,4 @@
-//! What a request for a certificate asks for.
+//! Validation of the `spec` of a CertificateSigningRequest.
 //!
 //! Upstream: `pkg/apis/certificates/validation`.
 
@@ -18,7 +18,7 @@ use x509_parser::prelude::{FromDer, X509Error};
 use super::checks::Errors;
 
 const MIN_EXPIRATION_SECONDS: i64 = 600;
-/// Takes no signer of its own, and was there before signers had names.
+/// The signer name of requests from before signers had names. It has no signer of its own.
 const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";
 const USAGES: [&str; 23] = [
     "any",
@@ -72,7 +72,7 @@ pub(super) fn check(spec: &Value, errors: &mut Errors) {
     }
 }
 
-/// What is wrong with a request in PEM, in base64: who asks must have signed it.
+/// Returns the error for an invalid base64-encoded PEM certificate request. It must be signed with the requester's key.
 fn request_error(text: &str) -> Option<String> {
     let pem = STANDARD.decode(text).unwrap_or_default();
     let block = Pem::iter_from_buffer(&pem).find_map(Result::ok);
@@ -110,7 +110,7 @@ fn usages(usages: &[Value], path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// A name like `example.com/signer`.
+/// Validates a signer name such as `example.com/signer`.
 fn signer_name(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     const MAX_NAME: usize = 2 * MAX_SUBDOMAIN_LENGTH + MAX_LABEL_LENGTH + 2;
     if name.is_empty() {
@@ -137,7 +137,7 @@ fn signer_name(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// Further labels would only repeat what is said of the first.
+/// Reports only the first invalid DNS label of `text`, because further labels would repeat the same errors.
 fn first_wrong_label(
     text: &str,
     label_errors: fn(&str) -> Vec<String>,
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_signed_by_who_asks() {
+    fn certificate_request_must_be_signed_with_its_own_key() {
         let key = KeyPair::generate().unwrap();
         let request = CertificateParams::default()
             .serialize_request(&key)

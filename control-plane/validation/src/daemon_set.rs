@@ -1,4 +1,4 @@
-//! Daemon sets.
+//! Defaulting and validation of DaemonSets.
 //!
 //! Upstream: `pkg/registry/apps/daemonset`.
 
@@ -12,7 +12,7 @@ use super::pod_defaults;
 use super::values::{fill, fill_text, get_mut, map_in};
 use super::workload_checks as workload;
 
-/// Counts changes of the template; kept as an annotation since the field was retired.
+/// The annotation that counts changes of a DaemonSet's template. It replaces a field that was retired.
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 const COUNTS: [&str; 9] = [
     "currentNumberScheduled",
@@ -169,7 +169,7 @@ mod tests {
     use crate::check::{created, stored};
 
     #[test]
-    fn template_changes_are_counted() {
+    fn daemon_set_template_generation_counts_template_changes() {
         let object = json!({"metadata": {"name": "x"}, "spec": {"selector": {"matchLabels": {"a": "b"}},
             "template": {"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "a", "image": "i"}]}}}});
         assert_eq!(created(&DaemonSet, object.clone()), [""; 0]);

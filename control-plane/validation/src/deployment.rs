@@ -1,4 +1,4 @@
-//! Deployments.
+//! Defaulting and validation of Deployments.
 //!
 //! Upstream: `pkg/registry/apps/deployment`.
 
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn strategies_are_checked() {
+    fn deployment_strategies_are_validated() {
         assert_eq!(
             created(
                 &Deployment,

@@ -1,6 +1,7 @@
-//! Devices of `resource.k8s.io`: what drivers offer, what classes select, what claims ask for and get.
+//! Validation of the `resource.k8s.io` kinds: the devices that drivers publish, that classes select, and that claims request and are
+//! allocated.
 //!
-//! One file for each thing that is described; the rules of the four kinds put them together.
+//! Each part of the API has its own file, and the strategies of the four kinds combine them.
 //!
 //! Upstream: `pkg/apis/resource/validation`.
 
@@ -28,7 +29,7 @@ pub(super) use claim::{ResourceClaim, ResourceClaimTemplate};
 pub(super) use class::DeviceClass;
 pub(super) use slice::ResourceSlice;
 
-/// Checks the elements of a list that may have `most`. Of a longer one, only that is reported.
+/// Validates each element of a list that may have at most `most` elements. For a longer list only its length is reported.
 fn each(
     list: &[Value],
     most: usize,
@@ -46,7 +47,7 @@ fn each(
     true
 }
 
-/// As [`each`], where no two elements may have the same key.
+/// Like [`each`], but also rejects two elements with the same key.
 fn each_once(
     list: &[Value],
     most: usize,
@@ -67,7 +68,7 @@ fn each_once(
     }
 }
 
-/// The key of elements that are distinguished by a text.
+/// Returns a key function that identifies list elements by the string in `field`.
 fn by(field: &'static str) -> impl Fn(&Value) -> Value {
     move |element| element.get(field).cloned().unwrap_or_else(|| "".into())
 }

@@ -1,4 +1,4 @@
-//! Endpoint slices: parts of the list of addresses behind a service.
+//! Defaulting and validation of EndpointSlices, each of which lists some of the addresses behind a Service.
 //!
 //! Upstream: `pkg/registry/discovery/endpointslice`.
 
@@ -103,10 +103,11 @@ impl RestStrategy for EndpointSlice {
     }
 }
 
-/// Where an endpoint is, as an old version of the API said it.
+/// The field in which an older API version gave an endpoint's topology.
 const TOPOLOGY: &str = "deprecatedTopology";
 
-/// Only the old version has the field. Of what it says, the node has a field of its own.
+/// Removes an endpoint's `deprecatedTopology`, which only the old API version may write. Its host name becomes `nodeName` if that is a
+/// known node.
 fn forget_topology(endpoint: &mut Value, known_nodes: &HashSet<&str>) {
     let node = endpoint.text(&[TOPOLOGY, HOSTNAME]).to_owned();
     let is_name = !node.is_empty() && dns_subdomain_errors(&node).is_empty();
@@ -183,7 +184,7 @@ fn address(text: &str, kind: &str, list: &FieldPath<'_>, i: usize, errors: &mut 
     }
 }
 
-/// A domain of at least two labels; a dot may end it.
+/// Validates a domain name of at least two labels, with an optional trailing dot.
 fn domain(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     let name = text.strip_suffix('.').unwrap_or(text);
     let messages = dns_subdomain_errors(name);
@@ -203,7 +204,7 @@ fn domain(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// Names of zones or nodes that should use an endpoint. Returns whether there are few enough to look at.
+/// Validates an endpoint's hints, which name the zones or nodes that should use it. Returns whether their number is within the limit.
 fn hints(
     hints: &Value,
     field: &str,
@@ -301,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_have_names_of_their_own() {
+    fn endpoint_slice_port_names_must_be_unique() {
         let mut object = slice("IPv4", json!({"addresses": ["10.0.0.1"]}));
         assert_eq!(
             stored(&EndpointSlice, object.clone())["ports"][0],
@@ -315,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn the_old_topology_goes() {
+    fn deprecated_topology_is_dropped() {
         let old = slice(
             "IPv4",
             json!({"addresses": ["10.0.0.1"], "deprecatedTopology": {HOSTNAME: "n"}}),

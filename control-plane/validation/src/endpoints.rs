@@ -1,4 +1,4 @@
-//! Endpoints: addresses and ports behind a service, as older clients know them.
+//! Validation of Endpoints, the older API for the addresses and ports behind a Service.
 //!
 //! Upstream: `pkg/registry/core/endpoint`.
 
@@ -112,7 +112,7 @@ fn port(port: &Value, is_named: bool, path: &FieldPath<'_>, errors: &mut Errors)
     app_protocol(port, path, errors);
 }
 
-/// The protocol that an application speaks, of ports everywhere.
+/// Validates the `appProtocol` of a port, for every kind that has ports.
 pub(super) fn app_protocol(port: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     if let Some(name) = port.field(&["appProtocol"]).and_then(Value::as_str) {
         invalid_each(
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn users_are_warned_of_old_spellings() {
+    fn non_canonical_endpoint_addresses_cause_a_warning() {
         let mut object =
             json!({"metadata": {"name": "e"}, "subsets": [{"addresses": [{"ip": "FE80::1"}]}]});
         let warnings = Endpoints.warnings(&object, None);

@@ -1,4 +1,4 @@
-//! `pods/ephemeralcontainers`: containers that are put into a pod that exists, to look into it (`kubectl debug`).
+//! Validation of `pods/ephemeralcontainers`, which adds debugging containers to an existing pod (`kubectl debug`).
 //!
 //! Upstream: `pkg/apis/core/validation/validation.go`.
 
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn they_are_added_and_stay() {
+    fn ephemeral_containers_can_be_added_but_not_changed_or_removed() {
         let look = json!({"name": "look", "image": "tools", "targetContainerName": "c", "stdin": true, "tty": true});
         let more = json!({"name": "more", "image": "tools"});
         assert_eq!(errors(json!([look]), json!([])), [""; 0]);
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_may_rely_on_them() {
+    fn ephemeral_containers_with_ports_resources_or_invalid_names_are_rejected() {
         let wrong = json!({"name": "look", "image": "tools ", "targetContainerName": "d", "ports": [{"containerPort": 80}],
             "resources": {"limits": {"cpu": "1"}}});
         assert_eq!(

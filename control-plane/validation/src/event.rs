@@ -1,7 +1,7 @@
-//! Events, in their stored form of the core group.
+//! Validation of events, in their stored form of the core group.
 //!
-//! The core group takes nearly everything, as it always did. `events.k8s.io` is strict: what happened does not change, but
-//! for how often.
+//! The core group accepts nearly everything, as it always did. `events.k8s.io` is strict: an event is immutable except for how often it
+//! occurred.
 //!
 //! Upstream: `pkg/apis/core/validation/events.go`.
 
@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::RestStrategy;
 use super::checks::{Errors, invalid_each};
 
-/// Longest texts, in bytes.
+/// The maximum length of an event's `reportingInstance`, `action` and `reason`, in bytes.
 const SHORT_LIMIT: usize = 128;
 const MESSAGE_LIMIT: usize = 1024;
 
@@ -32,10 +32,11 @@ const IMMUTABLE_FIELDS: [(&str, &str); 14] = [
     ("reportingController", "s"),
     ("reportingInstance", "s"),
 ];
-/// The only field that is shown by another name than it is stored by.
+/// The name of the reporting controller's field in `events.k8s.io` and in storage. It is the only field that errors show by another name
+/// than it is stored by.
 const REPORTER: (&str, &str) = ("reportingController", "reportingComponent");
 
-/// Events of the core group.
+/// The REST strategy of events in the core group.
 pub(super) struct Event;
 
 impl RestStrategy for Event {
@@ -44,7 +45,7 @@ impl RestStrategy for Event {
     }
 }
 
-/// Events of `events.k8s.io`.
+/// The REST strategy of events in `events.k8s.io`.
 pub(super) struct StrictEvent;
 
 impl RestStrategy for StrictEvent {
@@ -95,7 +96,7 @@ impl RestStrategy for StrictEvent {
     }
 }
 
-/// What holds in both groups. An event that names its time says also who reports it and why.
+/// Validates the rules that hold in both event groups. An event with an `eventTime` must also name its reporter and its reason.
 fn common(event: &Value, reporter: &str, errors: &mut Errors) {
     let subject = event.text(&["involvedObject", "namespace"]);
     let is_new = !event.text(&["eventTime"]).is_empty();
@@ -159,7 +160,7 @@ mod tests {
     use crate::check::{created, updated};
 
     #[test]
-    fn events_are_in_the_namespace_of_their_object() {
+    fn event_must_be_in_the_namespace_of_its_object() {
         let event = |namespace: &str, subject: &str| json!({"metadata": {"namespace": namespace}, "involvedObject": {"namespace": subject}});
         assert_eq!(created(&Event, event("a", "a")), [""; 0]);
         assert_eq!(created(&Event, event("default", "")), [""; 0]);
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn new_events_name_their_reporter() {
+    fn events_of_the_new_api_must_name_their_reporter() {
         assert_eq!(created(&StrictEvent, new_event()), [""; 0]);
         for (field, value, expect) in [
             ("action", json!(""), "action: Required value"),
@@ -217,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_series_of_new_events_changes() {
+    fn only_the_series_of_an_event_can_change_in_the_new_api() {
         let old = new_event();
         let mut event = new_event();
         event["series"] = json!({"count": 2, "lastObservedTime": "2024-01-02T03:04:05.000000Z"});

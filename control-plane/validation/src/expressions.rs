@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use cel::{AdmissionVariables, Checked, Environment, Program, Type};
 
-/// What an expression must evaluate to.
+/// The type that a CEL expression must evaluate to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReturnType {
     Anything,
@@ -18,16 +18,16 @@ pub enum ReturnType {
     TextOrNull,
     /// A list of `JSONPatch{…}`.
     Patches,
-    /// `Object{…}`.
+    /// An apply configuration, written `Object{…}`.
     Configuration,
 }
 
 /// Why an expression cannot be used, in upstream's words.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CompileError {
-    /// It is wrong.
+    /// The expression is invalid.
     Invalid(String),
-    /// A part of it that is always the same cannot be evaluated.
+    /// The expression's program could not be built, because a constant part of it cannot be evaluated.
     Internal(String),
 }
 
@@ -39,7 +39,7 @@ impl CompileError {
     }
 }
 
-/// Which variables expressions read, of those that take work to fill in.
+/// Records which of the variables that are expensive to compute the expressions read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UsedVariables {
     pub request: bool,
@@ -77,19 +77,19 @@ pub struct CompiledExpression {
     kind: Type<'static>,
 }
 
-/// Compiles the expressions of one object, which may name variables for those that follow.
+/// Compiles the expressions of one object, which may define variables for the later ones.
 #[derive(Clone, Debug, Default)]
 pub struct ExpressionCompiler {
-    /// Whether there are `params`.
+    /// Whether the variable `params` is available.
     pub params: bool,
-    /// Whether there is `authorizer`.
+    /// Whether the variable `authorizer` is available.
     pub authorizer: bool,
-    /// The fields of `variables`; none where there is no such thing.
+    /// The fields of `variables` with their types, or `None` if `variables` is not available.
     pub variables: Option<Vec<(Arc<str>, Type<'static>)>>,
 }
 
 impl ExpressionCompiler {
-    /// For the match conditions of a webhook.
+    /// Creates a compiler for the match conditions of a webhook.
     pub fn of_webhook() -> Self {
         Self {
             authorizer: true,
@@ -97,8 +97,11 @@ impl ExpressionCompiler {
         }
     }
 
+    /// Compiles an expression that must evaluate to the `expected` type.
+    ///
     /// # Errors
-    /// What is wrong with the expression.
+    ///
+    /// Fails if the expression is invalid or has another type.
     pub fn compile(
         &self,
         text: &str,
@@ -132,10 +135,11 @@ impl ExpressionCompiler {
         })
     }
 
-    /// Compiles an expression that the next ones know as `variables.NAME`, even if it is wrong.
+    /// Compiles a variable's expression. Later expressions can refer to it as `variables.NAME`, even if it is invalid.
     ///
     /// # Errors
-    /// What is wrong with the expression.
+    ///
+    /// Fails if the expression is invalid.
     pub fn compile_variable(
         &mut self,
         name: &str,
@@ -153,7 +157,7 @@ impl ExpressionCompiler {
     }
 }
 
-/// The name of the type that is wanted, where the expression has another one.
+/// Returns the name of the expected type if the expression's `output` type does not match it.
 fn unwanted(expected: ReturnType, output: &Type<'_>) -> Option<&'static str> {
     let (fits, name) = match expected {
         ReturnType::Anything => (true, ""),
@@ -221,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_expression_reads_is_known() {
+    fn compiler_records_which_variables_an_expression_reads() {
         let reads = |text: &str| {
             let compiled = ExpressionCompiler::of_webhook().compile(text, ReturnType::Bool);
             compiled.expect("compiles").reads

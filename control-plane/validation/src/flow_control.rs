@@ -1,4 +1,4 @@
-//! What flow schemas and priority levels have in common: specs that are fixed, and conditions.
+//! Validation shared by FlowSchemas and priority levels: fixed specs and conditions.
 //!
 //! Upstream: `pkg/apis/flowcontrol/validation`.
 
@@ -9,7 +9,8 @@ use serde_json::Value;
 
 use super::checks::Errors;
 
-/// An object of which every cluster has one that users cannot change. `go_type` is upstream's name for its spec.
+/// Checks that the spec of a mandatory object, which every cluster has and users cannot change, equals `fixed`. `go_type` is upstream's
+/// name for the spec's type.
 pub(super) fn fixed_spec(object: &Value, fixed: &Value, go_type: &str, errors: &mut Errors) {
     let spec = &object["spec"];
     if !is_same(spec, fixed) {
@@ -19,7 +20,7 @@ pub(super) fn fixed_spec(object: &Value, fixed: &Value, go_type: &str, errors: &
     }
 }
 
-/// Whether two values mean the same: what is empty is as good as absent.
+/// Returns whether two values are equal, treating empty values as absent.
 pub(super) fn is_same(one: &Value, other: &Value) -> bool {
     match (one, other) {
         (Value::Object(a), Value::Object(b)) => {
@@ -44,7 +45,7 @@ fn is_empty(value: &Value) -> bool {
     }
 }
 
-/// Every condition has a type of its own.
+/// Checks that every condition has a type, and that no type occurs twice.
 pub(super) fn condition_types(object: &Value, errors: &mut Errors) {
     let list = FieldPath::root("status.conditions");
     let mut seen = HashSet::new();

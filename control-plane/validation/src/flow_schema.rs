@@ -1,4 +1,4 @@
-//! Flow schemas: which requests belong to which priority level.
+//! Defaulting and validation of FlowSchemas, which assign requests to priority levels.
 //!
 //! Upstream: `pkg/registry/flowcontrol/flowschema`.
 
@@ -16,7 +16,7 @@ const DEFAULT_PRECEDENCE: i64 = 1000;
 const LAST_PRECEDENCE: i64 = 10_000;
 const DISTINGUISHERS: [&str; 2] = ["ByNamespace", "ByUser"];
 const SUBJECTS: [&str; 3] = ["Group", "ServiceAccount", "User"];
-/// The field in which a kind of subject is named.
+/// Each kind of subject, with the field that names a subject of that kind.
 const SUBJECT_FIELDS: [(&str, &str); 3] = [
     ("ServiceAccount", "serviceAccount"),
     ("User", "user"),
@@ -76,7 +76,7 @@ impl RestStrategy for FlowSchema {
     }
 }
 
-/// The specs of the schemas that every cluster must have as they are.
+/// Returns the fixed spec of the mandatory FlowSchema called `name`, or `None` for any other name.
 fn mandatory(name: &str) -> Option<Value> {
     let groups = |names: &[&str]| -> Value {
         let subject = |name: &&str| json!({"kind": "Group", "group": {"name": name}});
@@ -204,7 +204,7 @@ fn texts(list: &[Value]) -> impl Iterator<Item = &str> {
     list.iter().map(|text| text.as_str().unwrap_or_default())
 }
 
-/// Whether `*` stands in a list; there it must stand alone.
+/// Returns whether a list contains `*`, and reports an error if it also contains anything else.
 fn has_wildcard(list: &[Value], what: &str, path: &FieldPath<'_>, errors: &mut Errors) -> bool {
     let has = texts(list).any(|text| text == "*");
     if has && list.len() > 1 {
@@ -270,7 +270,7 @@ fn url_rule(rule: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// What is wrong with a path, which may end with `/*`.
+/// Returns the error for an invalid non-resource URL. A valid one may end with `/*`.
 fn url_error(url: &str) -> Option<&'static str> {
     match url {
         "" => Some("must not be empty"),
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_say_what_they_are_about() {
+    fn flow_schema_rules_are_validated() {
         let subject = json!({"kind": "User", "user": {"name": "a"}});
         for (rules, expected) in [
             (
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mandatory_ones_stay_as_they_are() {
+    fn mandatory_flow_schemas_cannot_be_changed() {
         let mut object = json!({"metadata": {"name": "catch-all"}, "spec": mandatory("catch-all")});
         assert_eq!(created(&FlowSchema, object.clone()), [""; 0]);
         object["spec"]["matchingPrecedence"] = 9000.into();

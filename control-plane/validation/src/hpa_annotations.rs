@@ -9,7 +9,7 @@ pub const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
 pub const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
 pub const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
 pub const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
-/// Annotations that no autoscaler keeps: they stand for fields.
+/// The annotations that carry `v2` fields through `autoscaling/v1`. They are never stored.
 const ROUND_TRIP: [&str; 6] = [
     METRICS,
     CURRENT_METRICS,
@@ -19,7 +19,7 @@ const ROUND_TRIP: [&str; 6] = [
     "autoscaling.alpha.kubernetes.io/scale-up-tolerance",
 ];
 
-/// Removes the annotations that stand for fields.
+/// Removes the annotations that carry `v2` fields through `autoscaling/v1`.
 pub fn drop_round_trip_annotations(object: &mut Value) {
     let Some(annotations) = object.annotations() else {
         return;

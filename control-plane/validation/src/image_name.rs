@@ -1,14 +1,14 @@
-//! Names of images, as far as the server reads them: whether one says a version.
+//! Parses image references just enough to tell whether one specifies a version.
 //!
 //! Upstream: `pkg/util/parsers`.
 
-/// Longest path of an image in its registry.
+/// The maximum length of an image's path within its registry.
 const PATH_BYTES: usize = 255;
 const TAG_BYTES: usize = 128;
-/// Digests and the hexadecimal digits that they have.
+/// The digest algorithms, each with the number of hexadecimal digits of its digests.
 const DIGESTS: [(&str, usize); 3] = [("sha256", 64), ("sha384", 96), ("sha512", 128)];
 
-/// Whether an image is the newest one, by its tag or for want of any; not so for what is no name of an image.
+/// Returns whether an image refers to `latest`, either by its tag or by having no version. Returns `false` for an invalid reference.
 pub(super) fn is_latest(image: &str) -> bool {
     let (name, digest) = match image.split_once('@') {
         Some((name, digest)) => (name, Some(digest)),
@@ -23,7 +23,8 @@ pub(super) fn is_latest(image: &str) -> bool {
     is_well_formed && (tag == Some("latest") || tag.is_none() && digest.is_none())
 }
 
-/// A path, perhaps below a registry. Sixty-four digits would be an image's own number.
+/// Returns whether `name` is a repository path with an optional registry. Sixty-four hexadecimal digits are rejected, because they would be
+/// an image ID.
 fn is_name(name: &str) -> bool {
     let (registry, path) = match name.split_once('/') {
         Some((first, rest))
@@ -43,7 +44,7 @@ fn is_name(name: &str) -> bool {
         && path.split('/').all(is_component)
 }
 
-/// Lower case words, separated by a dot, one or two underscores, or dashes.
+/// Returns whether a path component consists of lower-case words separated by a dot, one or two underscores, or dashes.
 fn is_component(component: &str) -> bool {
     let is_word = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let ends_well = component.bytes().next().is_some_and(is_word)
@@ -104,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tags_decide() {
+    fn image_is_latest_only_with_that_tag_or_without_a_version() {
         let digest = format!("busybox@sha256:{}", "0a".repeat(32));
         let number = "0a".repeat(32);
         for (image, expected) in [

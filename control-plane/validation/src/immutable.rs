@@ -1,4 +1,4 @@
-//! Immutable fields, of which messages show the value in upstream's own types.
+//! Checks of immutable fields whose error messages show the value in upstream's internal types.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/api/validation`.
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::checks::Errors;
 
-/// `go_type` is the type of the field, as [`as_internal`] names it.
+/// Checks that the field at `path` has not changed. `go_type` is the field's type, as [`as_internal`] names it.
 pub(super) fn immutable_field(
     go_type: &str,
     object: &Value,

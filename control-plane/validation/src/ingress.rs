@@ -1,4 +1,4 @@
-//! Ingresses: which requests from outside reach which service.
+//! Validation of Ingresses, which route external requests to Services.
 //!
 //! Upstream: `pkg/registry/networking/ingress`.
 
@@ -14,10 +14,10 @@ use super::checks::{Errors, invalid_each, supported};
 use super::ingress_class::typed_reference;
 
 const PATH_TYPES: [&str; 3] = ["Exact", "ImplementationSpecific", "Prefix"];
-/// What proxies could understand in several ways, within a path and at its end.
+/// The sequences that an Ingress path may not contain, because proxies could interpret them in several ways.
 const INVALID_PATH_SEQUENCES: [&str; 5] = ["//", "/./", "/../", "%2f", "%2F"];
 const INVALID_PATH_SUFFIXES: [&str; 2] = ["/..", "/."];
-/// How the class was named before it had a field.
+/// The annotation that named an Ingress's class before `ingressClassName` existed.
 const CLASS: &str = "kubernetes.io/ingress.class";
 
 pub(super) struct Ingress;
@@ -66,7 +66,7 @@ impl RestStrategy for Ingress {
     }
 }
 
-/// Where a load balancer takes requests, for ingresses and services.
+/// Returns the load balancer's ingress points from the status of an Ingress or a Service.
 pub(super) fn entry_points(object: &Value) -> &[Value] {
     object.list(&["status", "loadBalancer", "ingress"])
 }
@@ -80,7 +80,7 @@ pub(super) fn entry_point_warnings(object: &Value) -> Vec<String> {
     warnings.flatten().collect()
 }
 
-/// The address of an entry point, if it has one.
+/// Validates the IP address of a load balancer's ingress point, if it has one.
 pub(super) fn entry_ip(point: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let ip = point.text(&["ip"]);
     if !ip.is_empty() {
@@ -88,7 +88,7 @@ pub(super) fn entry_ip(point: &Value, path: &FieldPath<'_>, errors: &mut Errors)
     }
 }
 
-/// The name of an entry point, if it has one.
+/// Validates the host name of a load balancer's ingress point, if it has one.
 pub(super) fn entry_name(point: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let name = point.text(&["hostname"]);
     if !name.is_empty() {
@@ -220,7 +220,7 @@ fn backend(backend: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// `path` is that of the backend, which upstream names where the port is wrong.
+/// Validates the Service of an Ingress backend. `path` is that of the backend, at which upstream reports an invalid port.
 fn service(service: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let location = path.child("service.name");
     match service.text(&["name"]) {
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn backends_are_checked() {
+    fn ingress_backends_are_validated() {
         for (backend, expected) in [
             (
                 json!({"service": {"name": "s", "port": {"number": 80}}}),
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_clear() {
+    fn ingress_paths_must_be_absolute_and_unambiguous() {
         for (path, expected) in [
             (json!({"path": "/a", "pathType": "Prefix"}), ""),
             (json!({"pathType": "ImplementationSpecific"}), ""),
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn classes_are_named_once() {
+    fn ingress_class_annotation_must_match_the_class_name_field() {
         let backend = json!({"resource": {"kind": "K", "name": "n"}});
         let mut object = ingress(json!({"defaultBackend": backend}));
         object["metadata"]["annotations"] = json!({CLASS: "a"});

@@ -1,4 +1,4 @@
-//! Ingress classes: which controller serves an ingress.
+//! Validation of IngressClasses, which say which controller serves an Ingress.
 //!
 //! Upstream: `pkg/registry/networking/ingressclass`.
 
@@ -42,7 +42,7 @@ impl RestStrategy for IngressClass {
     }
 }
 
-/// Another object by its group, kind and name.
+/// Validates a reference to another object by group, kind and name.
 pub(super) fn typed_reference(reference: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     if let Some(group) = reference.field(&["apiGroup"]).and_then(Value::as_str) {
         invalid_each(

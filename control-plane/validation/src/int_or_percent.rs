@@ -35,7 +35,7 @@ impl<'a> IntOrPercent<'a> {
         }
     }
 
-    /// The field's value, checked by itself; an unset one is zero.
+    /// Reads and validates the value of `field`. An unset field is zero.
     pub fn checked(
         object: &'a Value,
         field: &str,
@@ -62,7 +62,7 @@ impl<'a> IntOrPercent<'a> {
         self.number == 0
     }
 
-    /// A percentage may not exceed 100.
+    /// Checks that a percentage does not exceed 100.
     pub fn at_most_all(&self, path: &FieldPath<'_>, errors: &mut Errors) {
         if self.is_percentage && self.number > 100 {
             let detail = "must not be greater than 100%";
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn amounts_are_numbers_or_percentages() {
+    fn rollout_amounts_must_be_numbers_or_percentages() {
         for (value, zero, expect) in [
             (json!(3), false, ""),
             (json!("0%"), true, ""),

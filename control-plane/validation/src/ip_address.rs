@@ -1,4 +1,4 @@
-//! IPAddresses: which address of a Service is taken, and by which.
+//! Validation of IPAddresses, which record that a Service holds an address.
 //!
 //! Upstream: `pkg/registry/networking/ipaddress`.
 
@@ -58,7 +58,7 @@ mod tests {
     use crate::check::{created, updated};
 
     #[test]
-    fn the_parent_is_named_and_stays() {
+    fn ip_address_parent_reference_is_required_and_immutable() {
         let address = |parent: Value| json!({"metadata": {"name": "10.0.0.1"}, "spec": {"parentRef": parent}});
         let parent = json!({"resource": "services", "namespace": "a", "name": "b"});
         assert_eq!(created(&IpAddress, address(parent.clone())), [""; 0]);

@@ -1,4 +1,5 @@
-//! Jobs: defaults, the selector that is made for them, and what may change. Parts with rules of their own are below.
+//! Defaulting and validation of Jobs: their defaults, their generated selector, and what an update may change. Submodules validate the
+//! parts that have rules of their own.
 //!
 //! Upstream: `pkg/registry/batch/job`.
 
@@ -28,7 +29,7 @@ const LEGACY_NAME: &str = "job-name";
 const UID: &str = "batch.kubernetes.io/controller-uid";
 const NAME: &str = "batch.kubernetes.io/job-name";
 const TEMPLATE_LABELS: [&str; 4] = ["spec", "template", "metadata", "labels"];
-/// Above these numbers the indexes of an indexed job may not fit into its status.
+/// The number of completions above which the indexes of an indexed Job may not fit into its status.
 const MANY_COMPLETIONS: i64 = 100_000;
 const HIGH_PARALLELISM: i64 = 10_000;
 
@@ -129,7 +130,7 @@ fn spec_defaults(spec: &mut Value) {
     fill(spec, "manualSelector", false);
 }
 
-/// Defaults that a job's spec has also within a cron job.
+/// Applies the defaults that a Job's spec also gets inside a CronJob.
 pub(super) fn template_defaults(spec: &mut Value) {
     pod_defaults::template(spec, &["template"]);
     let rules = get_mut(spec, &["podFailurePolicy"]).into_iter();
@@ -138,7 +139,7 @@ pub(super) fn template_defaults(spec: &mut Value) {
     }
 }
 
-/// What is said about a job's spec, also within a cron job.
+/// Returns the warnings for a Job's spec, which also apply inside a CronJob.
 pub(super) fn spec_warnings(spec: &Value, path: &FieldPath<'_>) -> Vec<String> {
     let mut warnings = Vec::new();
     let above = |field: &str, many: i64| spec.number(&[field]).is_some_and(|number| number > many);
@@ -157,7 +158,7 @@ pub(super) fn spec_warnings(spec: &Value, path: &FieldPath<'_>) -> Vec<String> {
     warnings
 }
 
-/// A selector and labels by which no other job's pods can be taken for this one's.
+/// Generates the selector and pod labels that keep other Jobs' pods from being mistaken for this Job's.
 fn generate_selector(job: &mut Value) {
     let (name, uid) = (job.name().to_owned(), job.uid().to_owned());
     let labels = job.map_mut(&TEMPLATE_LABELS);
@@ -174,7 +175,7 @@ fn generate_selector(job: &mut Value) {
         .or_insert_with(|| uid.into());
 }
 
-/// A job without labels has those of its pods, with those that were made for them.
+/// Gives a Job without labels those of its pod template, including the generated ones.
 fn labels_of_template(job: &mut Value) {
     if job.labels().is_some_and(|own| !own.is_empty()) {
         return;
@@ -188,7 +189,7 @@ fn labels_of_template(job: &mut Value) {
     }
 }
 
-/// Whether the selector and the labels are those that are made. `prefixed` asks for the labels that came later, too.
+/// Checks that a Job's selector and labels are the generated ones. `prefixed` also requires the newer, prefixed labels.
 fn generated_selector(job: &Value, prefixed: bool, errors: &mut Errors) {
     let selector = job.field(&["spec", "selector"]);
     let Some(selector) = selector.filter(|_| !job.flag(&["spec", "manualSelector"])) else {
@@ -235,7 +236,7 @@ fn validate(job: &Value, old: Option<&Value>, errors: &mut Errors) {
     }
 }
 
-/// The pods of an indexed job get host names with their index.
+/// Checks that the pods of an indexed Job get valid host names, which include their index.
 fn host_names(job: &Value, errors: &mut Errors) {
     let completions = job.number(&["spec", "completions"]).unwrap_or_default();
     if job.text(&["spec", "completionMode"]) != "Indexed" || completions <= 0 {
@@ -249,7 +250,7 @@ fn host_names(job: &Value, errors: &mut Errors) {
     }
 }
 
-/// Only an indexed job can be scaled.
+/// Validates a change of `completions`, which only an indexed Job allows.
 fn completions_update(job: &Value, old: &Value, errors: &mut Errors) {
     let completions = job.field(&["spec", "completions"]);
     if completions == old.field(&["spec", "completions"]) {

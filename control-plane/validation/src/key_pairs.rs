@@ -8,7 +8,7 @@ use x509_parser::pem::Pem;
 const CERTIFICATE: &str = "CERTIFICATE";
 const KEY: &str = "PRIVATE KEY";
 
-/// What is wrong with a pair in PEM. More certificates may follow the first.
+/// Returns the error for a PEM certificate and key that do not form a valid pair. More certificates may follow the first.
 pub(super) fn key_pair_error(certificate: &[u8], key: &[u8]) -> Option<String> {
     let (certificate, key) = match (find_certificate(certificate), find_key(key)) {
         (Ok(certificate), Ok(key)) => (certificate, key),
@@ -37,7 +37,7 @@ pub(super) fn key_pair_error(certificate: &[u8], key: &[u8]) -> Option<String> {
     (!is_same).then(|| "tls: private key does not match public key".to_owned())
 }
 
-/// The first block with a fitting label, or the labels of all blocks.
+/// Returns the first PEM block whose label `fits` accepts, or else the labels of all blocks as the error.
 fn find(pem: &[u8], fits: impl Fn(&str) -> bool) -> Result<Pem, Vec<String>> {
     let mut passed = Vec::new();
     for block in Pem::iter_from_buffer(pem).map_while(Result::ok) {
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_are_those_of_go() {
+    fn key_pair_errors_match_those_of_go() {
         let pair = || {
             let CertifiedKey { cert, signing_key } =
                 generate_simple_self_signed(vec!["a".to_owned()]).unwrap();

@@ -1,4 +1,4 @@
-//! Leases: who holds what, and until when.
+//! Validation of Leases.
 //!
 //! Upstream: `pkg/registry/coordination/lease`.
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::RestStrategy;
 use super::checks::{Errors, not_negative};
 
-/// Belong to a feature that is off by default.
+/// The Lease fields of coordinated leader election, a feature that is disabled by default.
 const COORDINATED: [&str; 2] = ["strategy", "preferredHolder"];
 
 pub(super) struct Lease;
@@ -52,7 +52,7 @@ mod tests {
     use crate::check::{created, stored};
 
     #[test]
-    fn leases_last() {
+    fn lease_duration_must_be_positive_and_disabled_fields_are_dropped() {
         assert_eq!(
             created(&Lease, json!({"spec": {"leaseDurationSeconds": 0}})),
             ["spec.leaseDurationSeconds: Invalid value: 0: must be greater than 0"]

@@ -114,41 +114,41 @@ pub use subresources::{
 
 /// The defaulting and validation of one kind. Objects are in the storage version, defaulted by the schema, with well-formed metadata.
 pub trait RestStrategy: Send + Sync {
-    /// Defaults that the schema cannot express (they depend on other fields). Runs on every object decoded from a
+    /// Applies the defaults that the schema cannot express because they depend on other fields. It runs on every object decoded from a
     /// client, after the schema's own defaults.
     fn default(&self, _object: &mut Value) {}
 
-    /// Sets and clears what is the server's own. `status` is gone already where it is a subresource.
+    /// Sets and clears the server-owned fields of a new object. If `status` is a subresource, it has already been removed.
     fn prepare_create(&self, _object: &mut Value) {}
 
-    /// Sets and clears what is the server's own. `status` is the old one already where it is a subresource.
+    /// Sets and clears the server-owned fields in an update. If `status` is a subresource, it has already been reset to the old value.
     fn prepare_update(&self, _object: &mut Value, _old: &Value) {}
 
-    /// For an update through `/status`: all but `status` and metadata is the old one already.
+    /// Prepares an update through `/status`. Everything except `status` and metadata has already been reset to the old value.
     fn prepare_status_update(&self, _object: &mut Value, _old: &Value, _now: Timestamp) {}
 
-    /// The object with what a delete leaves to be done, where the kind has that: finalizers of the server's own.
+    /// Returns the object with the server's own finalizers for a delete, or `None` if the kind needs no cleanup.
     fn prepare_delete(&self, _object: &Value, _now: Timestamp) -> Option<Value> {
         None
     }
 
     fn validate_create(&self, _object: &Value, _errors: &mut FieldErrors) {}
 
-    /// Also responsible for what [`RestStrategy::validate_create`] checks, as far as an update could break it.
+    /// Validates an update. It must also check the rules of [`RestStrategy::validate_create`] that an update could break.
     fn validate_update(&self, object: &Value, _old: &Value, errors: &mut FieldErrors) {
         self.validate_create(object, errors);
     }
 
     fn validate_status_update(&self, _object: &Value, _old: &Value, _errors: &mut FieldErrors) {}
 
-    /// As [`RestStrategy::validate_update`], but lets through what was wrong before: who changes another field is not to blame. Returns
-    /// messages for the user.
+    /// Like [`RestStrategy::validate_update`], but tolerates errors that the old object already had, so that other fields can still be
+    /// changed. Returns warnings for the user.
     fn ratchet_update(&self, object: &Value, old: &Value, errors: &mut FieldErrors) -> Vec<String> {
         only_new(self, Self::validate_update, object, old, errors);
         Vec::new()
     }
 
-    /// The same for an update through `/status`.
+    /// Validates an update through `/status`, tolerating errors that the old object already had. Returns warnings for the user.
     fn ratchet_status_update(
         &self,
         object: &Value,
@@ -159,7 +159,7 @@ pub trait RestStrategy: Send + Sync {
         Vec::new()
     }
 
-    /// Messages for the user about what [`RestStrategy::prepare_create`] changes for good.
+    /// Returns warnings about the fields that [`RestStrategy::prepare_create`] changes irreversibly.
     fn prepare_warnings(&self, _object: &Value) -> Vec<String> {
         Vec::new()
     }
@@ -169,7 +169,7 @@ pub trait RestStrategy: Send + Sync {
         Vec::new()
     }
 
-    /// The same for an update through `/status`.
+    /// Returns the messages for the user's `Warning` headers about an update through `/status`.
     fn status_warnings(&self, _object: &Value) -> Vec<String> {
         Vec::new()
     }
@@ -180,7 +180,7 @@ pub trait RestStrategy: Send + Sync {
     }
 }
 
-/// Adds what is wrong with an object, but not what is wrong with the stored one as well.
+/// Validates an update and adds only the errors that the stored object does not have as well.
 fn only_new<R: RestStrategy + ?Sized>(
     strategy: &R,
     validate: fn(&R, &Value, &Value, &mut FieldErrors),
@@ -204,7 +204,7 @@ fn only_new<R: RestStrategy + ?Sized>(
     errors.extend(found.iter().filter(|error| !known.contains(error)).cloned());
 }
 
-/// A stored object in the form that decoding gives to one of today: only then do equal objects have equal values.
+/// Decodes and defaults a stored object as the current version does, so that equal objects compare equal.
 fn decoded(object: &Value) -> Value {
     let schema = Schema::global();
     let version = object.api_version();
@@ -224,7 +224,7 @@ struct DefaultStrategy;
 
 impl RestStrategy for DefaultStrategy {}
 
-/// One row: group, kind, strategy.
+/// An entry in the table of strategies: group, kind and strategy.
 type Row = (&'static str, &'static str, &'static dyn RestStrategy);
 
 const CORE: &str = "";
@@ -419,9 +419,9 @@ mod tests {
         }
     }
 
-    /// Decoding adds a null that claims of an older version lack.
+    /// Decoding adds a null that claims stored by an older version lack. That must not count as a change.
     #[test]
-    fn an_older_form_is_no_change() {
+    fn object_stored_in_an_older_form_does_not_count_as_changed() {
         let source = json!({"kind": "PersistentVolumeClaim", "name": "a"});
         let old = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "b"}, "spec": {
             "accessModes": ["ReadWriteOnce"], "dataSource": source, "resources": {"requests": {"storage": "1Gi"}}}});
@@ -435,9 +435,9 @@ mod tests {
         assert!(errors.is_empty(), "{errors:?}");
     }
 
-    /// A misspelt type would be shown in its published form, which nobody notices.
+    /// Every internal type that error messages use exists. A misspelt type would silently be shown in its published form.
     #[test]
-    fn messages_show_types_that_exist() {
+    fn error_messages_use_only_internal_types_that_exist() {
         let mut open = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
         let mut found = 0;
         while let Some(path) = open.pop() {

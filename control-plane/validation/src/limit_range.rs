@@ -1,4 +1,4 @@
-//! Limit ranges: the least and the most that objects of a namespace may ask for.
+//! Defaulting and validation of LimitRanges, which bound the resources that objects in a namespace may request.
 //!
 //! Upstream: `pkg/registry/core/limitrange`.
 
@@ -16,9 +16,9 @@ use super::values::{each, fill_entries, get_mut};
 
 const TYPES: [&str; 3] = ["Pod", "Container", "PersistentVolumeClaim"];
 const RATIO: &str = "maxLimitRequestRatio";
-/// All maps of amounts in a limit.
+/// The fields of a LimitRange item that map resources to quantities.
 const FIELDS: [&str; 5] = ["max", "min", "default", "defaultRequest", RATIO];
-/// Amounts above this are compared in whole units.
+/// The largest quantity that is compared in thousandths. Larger ones are compared in whole units.
 const MAX_MILLI_VALUE: i64 = i64::MAX / 1000;
 
 pub(super) struct LimitRange;
@@ -35,7 +35,7 @@ impl RestStrategy for LimitRange {
         }
     }
 
-    /// This kind alone needs no name.
+    /// Generates a name for a LimitRange that has none. No other kind allows that.
     fn prepare_create(&self, object: &mut Value) {
         if object.name().is_empty() {
             object.set(&["metadata", "name"], api_machinery::new_uid());
@@ -69,7 +69,7 @@ fn limit_type(kind: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     invalid_each(path, kind, messages, errors);
 }
 
-/// Whether a map of amounts counts: pods have no defaults, their containers do.
+/// Returns whether `field` applies to a limit of this type. Pods have no defaults; only their containers do.
 fn counts(kind: &str, field: &str) -> bool {
     kind != "Pod" || !matches!(field, "default" | "defaultRequest")
 }
@@ -110,7 +110,7 @@ fn resources<'l>(limit: &'l Value, kind: &str) -> BTreeSet<&'l str> {
         .collect()
 }
 
-/// What a limit says of one resource.
+/// The quantities that one LimitRange item sets for one resource.
 struct Amounts<'l> {
     name: &'l str,
     min: Option<Quantity>,
@@ -171,7 +171,7 @@ impl<'l> Amounts<'l> {
         }
     }
 
-    /// How many times its request a limit may be.
+    /// Validates `maxLimitRequestRatio`, the largest allowed ratio of a limit to its request.
     fn check_ratio(&self, ratio: Quantity, path: &FieldPath<'_>, errors: &mut Errors) {
         if ratio < Quantity::from_integer(1, QuantityFormat::DecimalSi) {
             let why = format!("ratio {ratio} is less than 1");
@@ -217,7 +217,7 @@ impl<'l> Amounts<'l> {
     }
 }
 
-/// As Go's `%f`.
+/// Formats a number like Go's `%f`.
 fn go_float(number: f64) -> String {
     match number.is_infinite() {
         true if number > 0.0 => "+Inf".to_owned(),
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_fill_each_other() {
+    fn limit_range_defaults_are_derived_from_max_and_min() {
         let limit = json!({"type": "Container", "max": {"cpu": "2"}, "min": {"memory": "1Mi"}});
         assert_eq!(
             stored(&LimitRange, range(limit))["spec"]["limits"][0],

@@ -1,4 +1,4 @@
-//! Expressions in configurations: each is compiled to find what is wrong with it.
+//! Validation of the CEL expressions in admission configurations. Each is compiled to find errors.
 //!
 //! Upstream: `pkg/apis/admissionregistration/validation`.
 
@@ -12,7 +12,7 @@ use crate::expressions::{CompileError, ExpressionCompiler, ReturnType};
 
 const CONDITIONS_LIMIT: usize = 64;
 
-/// The match conditions of webhooks and admission policies.
+/// Validates the match conditions of a webhook or an admission policy.
 pub(super) fn match_conditions(
     conditions: &[Value],
     expressions: &ExpressionCompiler,
@@ -49,7 +49,7 @@ pub(super) fn match_conditions(
     }
 }
 
-/// Reports what is wrong with an expression.
+/// Adds a field error if an expression failed to compile.
 pub(super) fn reject<T>(
     compiled: Result<T, CompileError>,
     shown: &str,

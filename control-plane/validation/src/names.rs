@@ -1,4 +1,4 @@
-//! Names that stand in the fields of an object: all errors of each, reported at its field.
+//! Validation of names in the fields of an object. All errors of a name are reported at its field.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/validation`.
 
@@ -12,32 +12,32 @@ use super::checks::{Errors, invalid_each};
 
 type Check = fn(&str, &FieldPath<'_>, &mut Errors);
 
-/// Longest name of a driver.
+/// The maximum length of a driver's name.
 const DRIVER_BYTES: usize = 63;
-/// What may stand in the path of a URL besides letters and digits.
+/// The characters other than letters and digits that the path of a URL may contain.
 const PATH_CHARACTERS: &str = "/-._~%!$&'()*+,;=:";
 
-/// The name of an object of most kinds.
+/// Validates a DNS subdomain, as used for the names of most kinds.
 pub(super) fn subdomain(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     invalid_each(path, text, dns_subdomain_errors(text), errors);
 }
 
-/// A name without dots, such as a namespace's.
+/// Validates a DNS label, such as a namespace's name.
 pub(super) fn label(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     invalid_each(path, text, dns_label_errors(text), errors);
 }
 
-/// The key of a label.
+/// Validates a qualified name, such as the key of a label.
 pub(super) fn qualified(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     invalid_each(path, text, qualified_name_errors(text), errors);
 }
 
-/// The value of a label.
+/// Validates the value of a label.
 pub(super) fn label_value(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     invalid_each(path, text, label_value_errors(text), errors);
 }
 
-/// The name of a CSI or device driver. It must be given, and its case does not matter.
+/// Validates the name of a CSI or device driver. It is required, and its case does not matter.
 pub(super) fn driver(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     if text.is_empty() {
         errors.push(FieldError::required(path, ""));
@@ -50,7 +50,7 @@ pub(super) fn driver(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     invalid_each(path, text, messages, errors);
 }
 
-/// A path below a domain, like `example.com/controller`.
+/// Validates a domain-prefixed path, such as `example.com/controller`.
 pub(super) fn domain_and_path(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     let (domain, rest) = text.split_once('/').unwrap_or_default();
     if text.is_empty() {
@@ -71,7 +71,7 @@ pub(super) fn domain_and_path(text: &str, path: &FieldPath<'_>, errors: &mut Err
     }
 }
 
-/// The name of a Secret in a namespace, both of which must be given.
+/// Validates a reference to a Secret. Both its name and its namespace are required.
 pub(super) fn secret_reference(reference: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     for (field, check) in [("name", subdomain as Check), ("namespace", label)] {
         let path = path.child(field);

@@ -1,4 +1,4 @@
-//! Namespaces.
+//! Defaulting and validation of namespaces.
 //!
 //! Upstream: `pkg/registry/core/namespace`.
 
@@ -72,7 +72,8 @@ impl RestStrategy for Namespace {
     }
 }
 
-/// `/finalize`: who has cleaned up takes its finalizer out; the last one lets the namespace go.
+/// The strategy of a namespace's `/finalize` subresource. Each controller removes its finalizer after cleaning up, and removing the last
+/// one lets the namespace be deleted.
 pub(super) struct Finalize;
 
 impl SubresourceStrategy for Finalize {
@@ -106,7 +107,7 @@ mod tests {
     use crate::check::stored;
 
     #[test]
-    fn namespaces_carry_their_name_and_finalizer() {
+    fn namespace_gets_its_name_label_and_finalizer() {
         assert_eq!(
             stored(&Namespace, json!({"metadata": {"name": "prod"}})),
             json!({"metadata": {"name": "prod", "labels": {"kubernetes.io/metadata.name": "prod"}},

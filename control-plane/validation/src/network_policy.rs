@@ -1,4 +1,4 @@
-//! Network policies: who may speak with which pods.
+//! Defaulting and validation of NetworkPolicies.
 //!
 //! Upstream: `pkg/registry/networking/networkpolicy`.
 
@@ -14,7 +14,7 @@ use super::values::{each, fill, get_mut};
 
 const PROTOCOLS: [&str; 3] = ["TCP", "UDP", "SCTP"];
 const TYPES: [&str; 2] = ["Ingress", "Egress"];
-/// A direction, and the field with those on the other side.
+/// Each direction of a policy's rules, with the field that lists the peers.
 const DIRECTIONS: [(&str, &str); 2] = [("ingress", "from"), ("egress", "to")];
 
 pub(super) struct NetworkPolicy;
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn types_follow_from_the_rules() {
+    fn policy_types_are_defaulted_from_the_rules() {
         let types = |object: Value| stored(&NetworkPolicy, object)["spec"]["policyTypes"].clone();
         assert_eq!(types(policy(json!({}))), json!(["Ingress"]));
         let egress = json!({"metadata": {"name": "p"}, "spec": {"egress": [{}]}});

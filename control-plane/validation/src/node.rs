@@ -1,4 +1,4 @@
-//! Nodes. A node says of itself what it has, so that its status is there from the first write on.
+//! Defaulting and validation of nodes. A node reports its own resources, so it may be created with a status.
 //!
 //! Upstream: `pkg/registry/core/node`.
 
@@ -65,7 +65,7 @@ impl RestStrategy for Node {
         networks(object.list(&["spec", "podCIDRs"]), errors);
     }
 
-    /// Upstream names some errors twice: once of the node as it is, once of the change.
+    /// Validates an update of a node. Like upstream, it reports some errors twice: once for the new node, and once for the change.
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
         self.validate_create(object, errors);
         change(object, old, errors);
@@ -93,7 +93,7 @@ impl RestStrategy for Node {
     }
 }
 
-/// `podCIDR` is the first of `podCIDRs`. Clients set either; where they contradict each other, the older field is right.
+/// Keeps `podCIDR` equal to the first of `podCIDRs`. Clients may set either, and if they disagree, the older field `podCIDR` wins.
 fn first_network(spec: &mut Value) {
     let first = spec.list(&["podCIDRs"]).first().cloned();
     match (spec.text(&["podCIDR"]).to_owned(), first) {
@@ -107,7 +107,7 @@ fn first_network(spec: &mut Value) {
     }
 }
 
-/// What holds for a change of the node, and of its status alone.
+/// Validates the rules that apply to every update of a node, including one of its status alone.
 fn change(object: &Value, old: &Value, errors: &mut Errors) {
     annotations(object, errors);
     amounts(object, errors);
@@ -148,7 +148,7 @@ fn change(object: &Value, old: &Value, errors: &mut Errors) {
     }
 }
 
-/// Upstream names the field as it was called before it moved.
+/// Validates a node's taints. Like upstream, it reports errors at `metadata.taints`, the field's former location.
 fn node_taints(object: &Value, errors: &mut Errors) {
     let path = FieldPath::root("metadata.taints");
     taints(object.list(&["spec", "taints"]), &path, errors);
@@ -164,7 +164,7 @@ fn amounts(object: &Value, errors: &mut Errors) {
     }
 }
 
-/// What the node says that it can do: names in their order, each once.
+/// Validates the features that a node declares. Their names must be sorted and unique.
 fn features(object: &Value, errors: &mut Errors) {
     let list = FieldPath::root("status.declaredFeatures");
     let names = object.list(&["status", "declaredFeatures"]).iter();
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn the_older_field_of_networks_is_right() {
+    fn pod_cidr_wins_if_it_disagrees_with_pod_cidrs() {
         for (spec, expected) in [
             (
                 json!({"podCIDR": "a"}),
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_allocated_stays() {
+    fn node_pod_cidr_and_provider_id_are_immutable_once_set() {
         let old = json!({"spec": {"podCIDR": "10.0.0.0/24", "providerID": "a"}});
         assert_eq!(updated(&Node, old.clone(), &old), [""; 0]);
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Annotations of nodes that came before fields. Nothing reads them any more, but what they say must make sense.
+//! Validation of the legacy node annotations that predate fields. Nothing reads them any more, but their values must still be valid.
 //!
 //! Upstream: `pkg/apis/core/validation/validation.go`.
 
@@ -27,7 +27,7 @@ pub(super) fn annotations(object: &Value, errors: &mut Errors) {
     }
 }
 
-/// The value of an annotation: nothing, if it is not there.
+/// Parses the JSON of an annotation, and checks its type with `fits`. An empty annotation gives null.
 fn parsed(text: &str, fits: fn(&Value) -> bool, go_type: &str) -> Result<Value, String> {
     if text.is_empty() {
         return Ok(Value::Null);
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_old_annotations_say_must_make_sense() {
+    fn legacy_node_annotations_are_validated() {
         let owner = |controller: bool| {
             json!({"preferAvoidPods": [{"podSignature": {"podController": {"controller": controller}}}]}).to_string()
         };

@@ -1,4 +1,4 @@
-//! What selects nodes by their labels and fields: volumes, devices and pods do.
+//! Validation of node selectors, with which volumes, devices and pods select nodes by labels and fields.
 //!
 //! Upstream: `pkg/apis/core/validation/validation.go`.
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::checks::Errors;
 use super::names;
 
-/// Labels of nodes that others have taken the place of.
+/// The deprecated node labels, which other labels have replaced.
 const DEPRECATED: [(&str, &str); 8] = [
     (
         "beta.kubernetes.io/arch",
@@ -41,13 +41,13 @@ const DEPRECATED: [(&str, &str); 8] = [
     ),
 ];
 
-/// What to say of a label of nodes that is out of use.
+/// Returns the warning for a deprecated node label, or `None` for any other key.
 pub(super) fn deprecated_node_label(key: &str) -> Option<&'static str> {
     let row = DEPRECATED.iter().find(|(label, _)| *label == key);
     row.map(|(_, message)| *message)
 }
 
-/// A `NodeSelector`. `any_values` lets through values that no label can have.
+/// Validates a `NodeSelector`. `any_values` accepts values that are not valid label values.
 pub(super) fn node_selector(
     selector: &Value,
     any_values: bool,
@@ -65,7 +65,7 @@ pub(super) fn node_selector(
     }
 }
 
-/// One of the terms that a node may fit.
+/// Validates one term of a `NodeSelector`.
 pub(super) fn node_selector_term(
     term: &Value,
     any_values: bool,
@@ -149,7 +149,7 @@ fn unknown_operator(operator: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     ));
 }
 
-/// Labels out of use in a `LabelSelector` that selects nodes.
+/// Returns warnings for the deprecated node labels in a `LabelSelector` that selects nodes.
 pub(super) fn label_selector_warnings(selector: &Value, path: &FieldPath<'_>) -> Vec<String> {
     let mut warnings = term_warnings(selector, path);
     let path = path.child("matchLabels");
@@ -161,7 +161,7 @@ pub(super) fn label_selector_warnings(selector: &Value, path: &FieldPath<'_>) ->
     warnings
 }
 
-/// Labels out of use in the expressions of a term.
+/// Returns warnings for the deprecated node labels in the expressions of a node selector term.
 pub(super) fn term_warnings(term: &Value, path: &FieldPath<'_>) -> Vec<String> {
     let list = path.child("matchExpressions");
     let expressions = term.list(&["matchExpressions"]).iter().enumerate();
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn terms_are_checked() {
+    fn node_selector_terms_are_validated() {
         for (term, any_values, expected) in [
             (json!({}), false, vec![]),
             (
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_out_of_use_are_reported() {
+    fn deprecated_node_labels_cause_warnings() {
         let selector = json!({"matchLabels": {"beta.kubernetes.io/os": "linux", "zone": "a"},
             "matchExpressions": [{"key": "node-role.kubernetes.io/master", "operator": "Exists"}]});
         assert_eq!(

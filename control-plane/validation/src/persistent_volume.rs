@@ -1,4 +1,4 @@
-//! PersistentVolumes: storage that claims are bound to.
+//! Defaulting and validation of PersistentVolumes.
 //!
 //! Upstream: `pkg/registry/core/persistentvolume`.
 
@@ -37,7 +37,7 @@ const WITH_MOUNT_OPTIONS: [&str; 13] = [
     "azureDisk",
     "photonPersistentDisk",
 ];
-/// Labels of nodes, and the names under which they are stable.
+/// The deprecated node labels, each with its stable name.
 const RENAMED_LABELS: [(&str, &str); 5] = [
     (
         "failure-domain.beta.kubernetes.io/zone",
@@ -131,7 +131,7 @@ fn whole_spec(object: &Value, errors: &mut Errors) {
     volume_spec(spec, Some(object.name()), &FieldPath::root("spec"), errors);
 }
 
-/// The data stays where it is; only the Secret for growing may be set later.
+/// Checks that a volume's source has not changed. Only the Secret for expansion may be set later.
 fn fixed_source(object: &Value, old: &Value, errors: &mut Errors) {
     const SECRET: [&str; 2] = ["csi", "controllerExpandSecretRef"];
     let sources = |object: &Value| {
@@ -154,7 +154,7 @@ fn fixed_source(object: &Value, old: &Value, errors: &mut Errors) {
     }
 }
 
-/// Nodes that can reach the volume stay the same; only labels may get their newer names.
+/// Checks that a volume's node affinity has not changed, except for labels renamed to their stable names.
 fn fixed_affinity(object: &Value, old: &Value, errors: &mut Errors) {
     let Some(old) = old.field(&["spec", "nodeAffinity"]) else {
         return;
@@ -197,7 +197,7 @@ fn apply_renamed_labels(old: &mut Value, new: &Value) {
     }
 }
 
-/// To upstream, the labels that keep their names become an empty one.
+/// Returns the stable name of a renamed label. As upstream, any other label gives an empty string.
 fn stable_name(label: &str) -> &'static str {
     let renamed = RENAMED_LABELS.iter().find(|(old, _)| *old == label);
     renamed.map_or("", |(_, stable)| *stable)
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn volumes_are_checked() {
+    fn persistent_volumes_are_validated() {
         for (change, expected) in [
             (json!({}), vec![]),
             (
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn the_data_stays_where_it_is() {
+    fn persistent_volume_source_is_immutable() {
         let zone = |key: &str| {
             json!({"spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": [
                 {"matchExpressions": [{"key": key, "operator": "In", "values": ["a"]}]}]}}}})
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_of_a_phase_is_kept() {
+    fn last_phase_transition_time_changes_with_the_phase() {
         let status = |phase: &str, time: Option<&str>| json!({"status": {"phase": phase, "lastPhaseTransitionTime": time}});
         let old = status("Available", Some("2026-01-01T00:00:00Z"));
         for (mut new, time) in [

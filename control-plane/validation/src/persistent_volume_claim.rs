@@ -1,4 +1,4 @@
-//! PersistentVolumeClaims: what users ask for, and what becomes of it.
+//! Defaulting and validation of PersistentVolumeClaims and their status.
 //!
 //! Upstream: `pkg/registry/core/persistentvolumeclaim`.
 
@@ -99,7 +99,7 @@ impl RestStrategy for PersistentVolumeClaim {
     }
 }
 
-/// Defaults of a claim, also within stateful sets.
+/// Applies the defaults of a claim, which also apply to the claim templates of StatefulSets.
 pub(super) fn claim_defaults(object: &mut Value) {
     if let Some(spec) = get_mut(object, &["spec"]) {
         fill(spec, "volumeMode", "Filesystem");
@@ -109,7 +109,7 @@ pub(super) fn claim_defaults(object: &mut Value) {
     }
 }
 
-/// Drops sources that cannot be used, and reports what is left in both fields, as old and new clients expect it.
+/// Drops data sources that cannot be used, and mirrors the remaining one in `dataSource` and `dataSourceRef`, for old and new clients.
 fn settle_data_sources(object: &mut Value, old: Option<&Value>) {
     let had = |field: &str| old.is_some_and(|old| old.field(&["spec", field]).is_some());
     let Some(spec) = get_mut(object, &["spec"]) else {
@@ -145,7 +145,8 @@ fn copy_data_source(spec: &mut Value) {
     spec.set(&[to], copy);
 }
 
-/// Nothing changes but what binds a claim, what names its class for the first time, and the size of a bound one.
+/// Checks that a claim's spec has not changed, except for binding it, setting its class for the first time, and resizing it once it is
+/// bound.
 fn fixed_spec(object: &Value, old: &Value, errors: &mut Errors) {
     let spec = |object: &Value| object.field(&["spec"]).cloned().unwrap_or_default();
     let (mut new_spec, mut old_spec) = (spec(object), spec(old));
@@ -190,7 +191,7 @@ fn fixed_spec(object: &Value, old: &Value, errors: &mut Errors) {
     }
 }
 
-/// A volume that has got its attributes from a class keeps having one.
+/// Checks that a claim whose volume has got its attributes from a class does not unset that class.
 fn keep_attributes_class(object: &Value, old: &Value, errors: &mut Errors) {
     const CLASS: [&str; 2] = ["spec", "volumeAttributesClassName"];
     let new = object.field(&CLASS);
@@ -228,7 +229,7 @@ fn amounts(object: &Value, field: &str, path: &FieldPath<'_>, errors: &mut Error
     }
 }
 
-/// A resource of a volume: `storage`, or one that a driver has a name for.
+/// Validates the name of a volume's resource: `storage`, or a name that a driver defines.
 fn resource_key(resource: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     let messages = qualified_name_errors(resource);
     if messages.is_empty() && is_native(resource) && resource != "storage" {
@@ -254,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn sources_are_reported_in_both_fields() {
+    fn data_source_is_mirrored_in_both_fields() {
         let snapshot =
             json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "s"});
         let other = json!({"apiGroup": "example.com", "kind": "Disk", "name": "d"});
@@ -280,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_are_fixed_until_they_are_bound() {
+    fn claim_cannot_be_resized_until_it_is_bound() {
         let errors = |change: Value, old: &Value, status: Value| {
             let mut old = stored(&PersistentVolumeClaim, old.clone());
             old["status"] = status;
@@ -334,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn states_of_growing_are_known() {
+    fn claim_status_accepts_only_known_resize_states() {
         let status = |field: &str, value: Value| json!({"status": {field: value}});
         for (object, count) in [
             (status("capacity", json!({"storage": "-1"})), 1),

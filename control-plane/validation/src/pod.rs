@@ -1,4 +1,4 @@
-//! Pods, and the templates that stand alone.
+//! Defaulting and validation of pods and PodTemplates.
 //!
 //! Upstream: `pkg/registry/core/pod`.
 
@@ -102,7 +102,7 @@ impl RestStrategy for Pod {
     }
 }
 
-/// Whether the pod is the image of one that its node runs from a file.
+/// Returns whether the pod is the mirror of a static pod, which its node runs from a file.
 pub(super) fn is_static(pod: &Value) -> bool {
     let annotation = "kubernetes.io/config.mirror";
     pod.field(&["metadata", "annotations", annotation])
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn good_pods_pass() {
+    fn valid_pods_are_accepted() {
         let spec = json!({"containers": [{"name": "a", "image": "i", "volumeMounts": [{"name": "v", "mountPath": "/v"}],
             "resources": {"limits": {"cpu": "1"}}, "readinessProbe": {"tcpSocket": {"port": "http"}},
             "ports": [{"name": "http", "containerPort": 80}],
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn only_images_and_few_others_change() {
+    fn pod_update_can_change_only_images_and_a_few_other_fields() {
         let old = pod(json!({"containers": [{"name": "a", "image": "i:1"}]}));
         let image = pod(json!({"containers": [{"name": "a", "image": "i:2"}]}));
         assert_eq!(updated(&Pod, image, &old), [""; 0]);
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn ended_containers_stay_ended() {
+    fn terminated_containers_stay_terminated() {
         let status = |state: Value| {
             json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "a"}]},
                 "status": {"qosClass": "BestEffort", "containerStatuses": [{"name": "a", "state": state}]}})

@@ -1,6 +1,6 @@
-//! What a pod's spec must satisfy, in a pod and in a template: the rules of upstream's `ValidatePodSpec`, in its order.
+//! Validation of a pod's spec, in a pod and in a template: the rules of upstream's `ValidatePodSpec`, in the same order.
 //!
-//! Each part of a spec has a file; what the parts must know of each other is in a [`PodContext`].
+//! Each part of a spec has its own file. A [`PodContext`] holds what the parts must know about each other.
 //!
 //! Upstream: `pkg/apis/core/validation/validation.go`.
 
@@ -37,7 +37,7 @@ pub(super) use container::image_text;
 use context::PodContext;
 pub(super) use context::each_container;
 
-/// The template of new pods in an object. `old` is the one that an update replaces.
+/// Validates the pod template of an object. `old` is the template that an update replaces.
 pub(super) fn template(
     template: &Value,
     old: Option<&Value>,
@@ -58,7 +58,7 @@ pub(super) fn template(
     }
 }
 
-/// A pod's annotations and spec, whatever writes it. `old` is the pod before an update.
+/// Validates a pod's annotations and spec, for any kind of write. `old` is the pod before an update.
 pub(super) fn pod(pod: &Value, old: Option<&Value>, errors: &mut Errors) {
     let metadata = FieldPath::root("metadata");
     annotations::check(pod, &metadata.child("annotations"), errors);
@@ -75,7 +75,7 @@ pub(super) fn pod(pod: &Value, old: Option<&Value>, errors: &mut Errors) {
     }
 }
 
-/// A token is somebody's.
+/// Rejects projected service account tokens in a pod that has no `serviceAccountName`.
 fn tokens_of_nobody(spec: &Value, list: &FieldPath<'_>, errors: &mut Errors) {
     if !spec.text(&["serviceAccountName"]).is_empty() {
         return;
@@ -128,7 +128,7 @@ fn spec<'s>(mut pod_context: PodContext<'s>, path: &FieldPath<'_>, errors: &mut 
     env::file_volumes(&pod_context, path, errors);
 }
 
-/// What a pod is called, for how long it runs, and which objects it names.
+/// Validates the spec fields that name the pod, limit how long it runs, and refer to other objects.
 fn identity(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let named = |field: &str, errors: &mut Errors| {
         let name = spec.text(&[field]);

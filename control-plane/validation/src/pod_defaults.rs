@@ -19,7 +19,7 @@ const OLD_ANNOTATIONS: [&str; 4] = [
     "pod.beta.kubernetes.io/init-container-statuses",
 ];
 
-/// Defaults of the template in `spec.template` and alike.
+/// Applies the defaults to the pod template at `path`, such as `spec.template`.
 pub(super) fn template(object: &mut Value, path: &[&str]) {
     if let Some(template) = get_mut(object, path) {
         drop_old_annotations(template);
@@ -29,7 +29,7 @@ pub(super) fn template(object: &mut Value, path: &[&str]) {
     }
 }
 
-/// Defaults that pods and templates share.
+/// Applies the spec defaults that pods and templates share.
 pub(super) fn pod_spec(spec: &mut Value) {
     fill_text(spec, "restartPolicy", "Always");
     fill(spec, "terminationGracePeriodSeconds", 30);
@@ -43,7 +43,7 @@ pub(super) fn pod_spec(spec: &mut Value) {
     each(spec, "volumes").for_each(volume_defaults::volume);
 }
 
-/// Defaults of a whole pod: more than a template has.
+/// Applies the defaults of a pod, which are more than those of a template.
 pub(super) fn pod(pod: &mut Value) {
     drop_old_annotations(pod);
     let Some(spec) = map_in(pod, "spec") else {
@@ -71,7 +71,7 @@ pub(super) fn pod(pod: &mut Value) {
     whole_pod(pod);
 }
 
-/// Init containers were annotations once. Who reads pods must not find them twice.
+/// Removes the annotations that once held init containers, so that readers of a pod do not find them twice.
 fn drop_old_annotations(holder: &mut Value) {
     let annotations = get_mut(holder, &["metadata", "annotations"]);
     let Some(annotations) = annotations.and_then(Value::as_object_mut) else {
@@ -84,8 +84,8 @@ fn drop_old_annotations(holder: &mut Value) {
     }
 }
 
-/// Requests of the pod as a whole that are not given follow from its containers' and from its limits; limits of huge pages
-/// from its containers'.
+/// Defaults the pod-level resources. Missing requests are derived from the containers' requests and the pod's limits, and huge page limits
+/// from the containers' limits.
 fn whole_pod(pod: &mut Value) {
     let of = |pod: &'_ Value, list: &str| quantities(pod.field(&["spec", "resources", list]));
     let mut requests = of(pod, "requests");
@@ -116,7 +116,7 @@ fn whole_pod(pod: &mut Value) {
     }
 }
 
-/// `serviceAccount` is the old name of `serviceAccountName`; clients read either.
+/// Keeps `serviceAccountName` and its old alias `serviceAccount` equal, because clients read either.
 pub(super) fn mirror_service_account(spec: &mut Value) {
     let name = |field: &str| {
         spec.get(field)
@@ -178,7 +178,7 @@ fn container(container: &mut Value) {
     }
 }
 
-/// Amounts of resources are not finer than a thousandth: what is, is rounded up.
+/// Rounds resource quantities up to whole thousandths.
 fn whole_thousandths(amounts: Option<&mut Value>) {
     let amounts = amounts.and_then(Value::as_object_mut);
     for (_, value) in amounts.into_iter().flatten() {
@@ -205,7 +205,7 @@ fn handler(handler: &mut Value) {
     }
 }
 
-/// The newest image is looked for always, others once.
+/// Returns the default pull policy of an image: `Always` for `latest`, and `IfNotPresent` otherwise.
 pub(super) fn pull_policy(image: &str) -> &'static str {
     if is_latest(image) {
         "Always"
@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn amounts_are_whole_thousandths() {
+    fn resource_quantities_are_rounded_up_to_thousandths() {
         for (given, expect) in [
             ("100u", "1m"),
             ("1500u", "2m"),
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_of_a_pod_follow_from_what_is_given() {
+    fn pod_level_requests_are_defaulted_from_containers_and_limits() {
         let mut object = json!({"spec": {"resources": {"limits": {"cpu": "2", "memory": "1Gi"}},
             "containers": [{"name": "c", "resources": {"requests": {"cpu": "500m"}}}]}});
         whole_pod(&mut object);
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_are_completed() {
+    fn pod_defaults_are_applied() {
         let mut object = json!({"spec": {"hostNetwork": true, "serviceAccountName": "a", "containers": [{
             "name": "c", "image": "i:1", "ports": [{"containerPort": 80}],
             "resources": {"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "500m"}},

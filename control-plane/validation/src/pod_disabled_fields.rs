@@ -1,5 +1,5 @@
-//! Fields of pods and templates that Kubernetes has but does not use yet: a new object loses them, as from a server on which
-//! their features are off. An object that has them from before keeps them.
+//! Drops the fields of pods and templates whose features are disabled, as an upstream server with those feature gates off does. An object
+//! that already has them keeps them.
 //!
 //! Upstream: `pkg/api/pod/util.go`.
 
@@ -14,11 +14,11 @@ const STATUSES: [&str; 3] = [
     "containerStatuses",
     "ephemeralContainerStatuses",
 ];
-/// Sources of projected volumes.
+/// The sources of projected volumes whose features are disabled.
 const SOURCES: [&str; 2] = ["clusterTrustBundle", "podCertificate"];
 const CLAIMS: &str = "nodeAllocatableResourceClaimStatuses";
 
-/// For a template or a pod; `old` is the one that an update replaces.
+/// Drops the disabled fields from a template or a pod. `old` is the one that an update replaces.
 pub(super) fn template(template: &mut Value, old: Option<&Value>) {
     let old = old.and_then(|old| old.field(&["spec"]));
     if let Some(spec) = template.get_mut("spec") {
@@ -70,7 +70,7 @@ fn remove_stop_signal(container: &mut Value) {
     }
 }
 
-/// For a write through `/status`.
+/// Drops the disabled fields from a pod's status in a write through `/status`.
 pub(super) fn status(pod: &mut Value, old: &Value) {
     if old.list(&["status", CLAIMS]).is_empty() {
         pod.remove_field(&["status", CLAIMS]);
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_objects_lose_what_old_ones_keep() {
+    fn disabled_fields_are_dropped_from_new_objects_and_kept_in_old_ones() {
         let with = json!({"spec": {"schedulingGroup": {"podGroupName": "g"},
             "containers": [{"name": "a", "lifecycle": {"stopSignal": "SIGINT"}}],
             "volumes": [{"name": "v", "projected": {"sources": [{"clusterTrustBundle": {"path": "a"}}, {"secret": {}}]}}]}});

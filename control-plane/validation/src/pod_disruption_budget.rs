@@ -18,7 +18,7 @@ const COUNTS: [&str; 4] = [
     "expectedPods",
 ];
 const EVICTION_POLICIES: [&str; 2] = ["AlwaysAllow", "IfHealthyBudget"];
-/// In selectors of an earlier version this key meant all pods or none. Alone it still means none.
+/// The selector key that stood for all pods or no pods in an earlier API version. On its own it still selects no pods.
 const ALL_OR_NONE: &str = "pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match";
 
 pub(super) struct PodDisruptionBudget;
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn budgets_are_checked() {
+    fn disruption_budgets_are_validated() {
         for (spec, expect) in [
             (json!({"maxUnavailable": "30%"}), ""),
             (
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_for_all_or_none_stands_alone() {
+    fn legacy_empty_selector_key_is_kept_only_if_it_is_the_only_term() {
         let term = |key: &str| json!({"key": key, "operator": "Exists"});
         let kept = |terms: Value| {
             let object = budget(json!({"selector": {"matchExpressions": terms}}));

@@ -1,5 +1,4 @@
-//! What users should know of a pod or a template that is accepted: upstream's `GetWarningsForPod` and `…PodTemplate`, in its
-//! order.
+//! Warnings about a pod or template that is accepted: upstream's `GetWarningsForPod` and `…PodTemplate`, in the same order.
 //!
 //! Upstream: `pkg/api/pod/warnings.go`.
 
@@ -16,7 +15,7 @@ use super::addresses::ip_warning;
 use super::claim_checks::claim_spec_warnings;
 use super::node_selectors::{deprecated_node_label, term_warnings};
 
-/// More than a response can hold: what comes after is not looked for.
+/// The number of warnings after which no more are collected. It is more than a response can hold.
 const MAX_WARNINGS: usize = 500;
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
@@ -35,7 +34,7 @@ const ANNOTATIONS: [(&str, &str); 3] = [
         r#"non-functional in v1.11+; use the "sysctls" field instead"#,
     ),
 ];
-/// Fields of volumes whose sources are gone or going, how they are named, and what is said.
+/// The deprecated or removed volume sources, each as its field, its name in warnings, and the warning's text.
 const VOLUMES: [(&str, &str, &str); 9] = [
     (
         "photonPersistentDisk",
@@ -84,7 +83,7 @@ const VOLUMES: [(&str, &str, &str); 9] = [
     ),
 ];
 
-/// Messages about one pod or template.
+/// The warnings about one pod or template.
 struct Warnings(Vec<String>);
 
 impl Warnings {
@@ -103,7 +102,7 @@ pub(super) fn pod(pod: &Value) -> Vec<String> {
     all(pod, true, &FieldPath::root(""))
 }
 
-/// For the template that stands at `path`.
+/// Returns the warnings for the pod template at `path`.
 pub(super) fn template(template: &Value, path: &FieldPath<'_>) -> Vec<String> {
     all(template, false, path)
 }
@@ -146,7 +145,7 @@ fn all(holder: &Value, is_pod: bool, path: &FieldPath<'_>) -> Vec<String> {
     warnings.0
 }
 
-/// Labels of nodes that are out of use.
+/// Warns about deprecated node labels in a pod's spec.
 fn nodes(spec: &Value, path: &FieldPath<'_>, warnings: &mut Warnings) {
     let selector = path.child("nodeSelector");
     for (key, _) in spec.map(&["nodeSelector"]).into_iter().flatten() {
@@ -183,7 +182,7 @@ fn nodes(spec: &Value, path: &FieldPath<'_>, warnings: &mut Warnings) {
     }
 }
 
-/// Values that no label can have, where a node may do without.
+/// Warns about invalid label values in a preferred node affinity term.
 fn impossible_values(term: &Value, list: &FieldPath<'_>, warnings: &mut Warnings) {
     for (i, expression) in term.list(&["matchExpressions"]).iter().enumerate() {
         let path = list.index(i);
@@ -238,7 +237,7 @@ fn volumes(spec: &Value, list: &FieldPath<'_>, warnings: &mut Warnings) {
     }
 }
 
-/// Entries of which only one counts.
+/// Warns about duplicate list entries, of which only one takes effect.
 fn doubles(spec: &Value, path: &FieldPath<'_>, warnings: &mut Warnings) {
     for (list, field) in [("hostAliases", "ip"), ("imagePullSecrets", "name")] {
         let list_path = path.child(list);
@@ -261,7 +260,7 @@ fn doubles(spec: &Value, path: &FieldPath<'_>, warnings: &mut Warnings) {
     }
 }
 
-/// Parts of a byte.
+/// Warns about a quantity that is a fractional number of bytes.
 fn fraction(amount: Option<&Value>, path: &FieldPath<'_>, warnings: &mut Warnings) {
     let amount = amount.and_then(Value::as_str).map(Quantity::parse);
     if let Some(Ok(amount)) = amount
@@ -295,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_odd_is_reported() {
+    fn questionable_pod_fields_cause_warnings() {
         for (spec, expect) in [
             (json!({"containers": [{"name": "c"}]}), ""),
             (
@@ -332,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn templates_are_reported_where_they_stand() {
+    fn template_warnings_have_the_path_of_the_template() {
         let object = json!({"metadata": {"annotations": {"security.alpha.kubernetes.io/sysctls": "x"}}, "spec": {}});
         assert_eq!(
             template(&object, &FieldPath::root("spec.template")),

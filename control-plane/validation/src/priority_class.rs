@@ -1,4 +1,4 @@
-//! Priority classes: which pods go first.
+//! Defaulting and validation of PriorityClasses.
 //!
 //! Upstream: `pkg/registry/scheduling/priorityclass`.
 
@@ -11,7 +11,7 @@ use super::values::fill;
 
 /// The highest priority that users may give.
 const HIGHEST_USER_PRIORITY: i64 = 1_000_000_000;
-/// Names that begin so are the system's own: these alone, with these values.
+/// The name prefix that is reserved for the system's own priority classes, whose names and values are fixed.
 const SYSTEM_PREFIX: &str = "system-";
 const SYSTEM_CLASSES: [(&str, i64); 2] = [
     ("system-node-critical", 2_000_001_000),
@@ -58,7 +58,7 @@ impl RestStrategy for PriorityClass {
     }
 }
 
-/// Why a class is none of the system's.
+/// Returns why a class with the reserved prefix is not one of the system's priority classes, if it is not.
 fn system_error(object: &Value, value: i64) -> Option<String> {
     let name = object.name();
     let Some((_, expected)) = SYSTEM_CLASSES.iter().find(|(known, _)| *known == name) else {
@@ -79,7 +79,7 @@ mod tests {
     use crate::check::created;
 
     #[test]
-    fn the_systems_classes_are_its_own() {
+    fn system_prefix_is_reserved_for_the_built_in_priority_classes() {
         for (name, value, expected) in [
             ("mine", 5, ""),
             ("system-node-critical", 2_000_001_000, ""),

@@ -1,4 +1,4 @@
-//! Priority levels: how many requests of a kind the server works on at once.
+//! Defaulting and validation of priority levels, which limit how many requests of a class the server handles at once.
 //!
 //! Upstream: `pkg/registry/flowcontrol/prioritylevelconfiguration`.
 
@@ -12,9 +12,9 @@ use super::values::{fill, fill_number, get_mut};
 
 const GO_SPEC: &str = "flowcontrol.PriorityLevelConfigurationSpec";
 const QUEUES_LIMIT: i64 = 10_000_000;
-/// Bits of a hash that dealing hands of queues may use.
+/// The number of hash bits that shuffle sharding may use to deal a hand of queues.
 const HASH_BITS: f64 = 60.0;
-/// Carries a zero through an old version of the API, and is no annotation of this one.
+/// The annotation that preserves zero concurrency shares through an old API version. It is not valid in this version.
 const ZERO_SHARES: &str = "flowcontrol.k8s.io/v1beta3-preserve-zero-concurrency-shares";
 
 pub(super) struct PriorityLevel;
@@ -55,7 +55,7 @@ impl RestStrategy for PriorityLevel {
     }
 }
 
-/// What every cluster has for requests that belong nowhere else.
+/// Returns the fixed spec of the `catch-all` priority level, which every cluster has for otherwise unmatched requests.
 fn catch_all() -> Value {
     json!({
         "type": "Limited",
@@ -150,7 +150,7 @@ fn limited(limited: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// What becomes of requests above the limit.
+/// Validates `limitResponse`, which says what happens to requests above the limit.
 fn response(response: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let queuing_path = path.child("queuing");
     match (response.text(&["type"]), response.field(&["queuing"])) {

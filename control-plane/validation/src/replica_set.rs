@@ -1,4 +1,4 @@
-//! Replica sets and replication controllers.
+//! Defaulting and validation of ReplicaSets and ReplicationControllers.
 //!
 //! Upstream: `pkg/registry/apps/replicaset`.
 
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_must_fit_and_stay() {
+    fn replica_set_selector_must_match_the_template_and_is_immutable() {
         let good = set(
             json!({"app": "web"}),
             json!({"matchLabels": {"app": "web"}}),
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn controllers_take_selector_and_labels_from_the_template() {
+    fn replication_controller_defaults_selector_and_labels_from_its_template() {
         let mut object = set(json!({"app": "web"}), Value::Null);
         object["spec"]["template"]["spec"]["restartPolicy"] = "Never".into();
         let kept = stored(&ReplicationController, object.clone());

@@ -1,4 +1,4 @@
-//! `pods/resize`: other requests and limits for a pod that exists, without a restart where its containers allow that.
+//! Validation of `pods/resize`, which changes the requests and limits of an existing pod, without a restart if its containers allow that.
 //!
 //! Upstream: `pkg/apis/core/validation/validation.go`.
 
@@ -10,7 +10,7 @@ use super::checks::Errors;
 use super::subresources::SubresourceStrategy;
 use super::{only_new, pod, pod_checks};
 
-/// What a node can change while a container runs.
+/// The resources that a node can resize while a container runs.
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 const LISTS: [&str; 2] = ["requests", "limits"];
 
@@ -75,7 +75,7 @@ impl SubresourceStrategy for Resize {
     }
 }
 
-/// Whether the pod's node can do it. One that can reports what its running containers have.
+/// Returns whether the pod's node supports in-place resizing. Such a node reports the resources of its running containers.
 fn node_resizes(pod: &Value) -> bool {
     let statuses = pod.list(&["status", "containerStatuses"]);
     let running = statuses
@@ -115,7 +115,7 @@ fn init_container(container: &Value, old: &Value, path: &FieldPath<'_>, errors: 
     }
 }
 
-/// An amount may change, not go.
+/// Rejects the removal of a request or limit. A resize may only change its amount.
 fn removed(new: &Value, old: &Value, what: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     for list in LISTS {
         let amounts = new.map(&["resources", list]);
@@ -139,7 +139,7 @@ fn others(new: &Value, old: &Value, detail: &str, path: &FieldPath<'_>, errors: 
     }
 }
 
-/// Resources without what may change, and without empty lists.
+/// Returns an object's resources without the resizable ones and without empty lists, for comparison.
 fn rest_of_resources(object: &Value) -> Value {
     let mut resources = object.field(&["resources"]).cloned().unwrap_or_default();
     for list in LISTS {
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn amounts_change_within_their_class() {
+    fn resize_may_change_amounts_but_not_the_qos_class() {
         let old = pod(json!({"requests": {"cpu": "100m", "ephemeral-storage": "1Gi"}}));
         let more = pod(
             json!({"requests": {"cpu": "200m", "ephemeral-storage": "1Gi"}, "limits": {"memory": "1Gi"}}),
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn some_pods_keep_their_size() {
+    fn static_and_other_unsupported_pods_cannot_be_resized() {
         let old = pod(json!({"requests": {"cpu": "1"}}));
         let new = pod(json!({"requests": {"cpu": "2"}}));
         let with = |path: &[&str], value: Value| {

@@ -1,4 +1,4 @@
-//! Resource quotas: the sum that all objects of a namespace may ask for.
+//! Validation of ResourceQuotas, which limit the total that the objects of a namespace may request.
 //!
 //! Upstream: `pkg/registry/core/resourcequota`.
 
@@ -20,7 +20,7 @@ const OF_PODS: [&str; 7] = [
     "requests.cpu",
     "requests.memory",
 ];
-/// Which objects a scope chooses, and what a quota with it can limit.
+/// The quota scopes, each with the resources that a quota with that scope can limit.
 const SCOPES: [(&str, &[&str]); 7] = [
     ("Terminating", &OF_PODS),
     ("NotTerminating", &OF_PODS),
@@ -33,7 +33,7 @@ const SCOPES: [(&str, &[&str]); 7] = [
         &["persistentvolumeclaims", "requests.storage"],
     ),
 ];
-/// Scopes that choose by a name; of the others an object has one or not.
+/// The scopes that select objects by the name of a class. Every other scope simply applies to an object or does not.
 const NAMED: [&str; 2] = ["PriorityClass", "VolumeAttributesClass"];
 const CONFLICTING_SCOPES: [[&str; 2]; 2] = [
     ["BestEffort", "NotBestEffort"],
@@ -115,7 +115,7 @@ fn amounts(part: &Value, field: &str, path: &FieldPath<'_>, errors: &mut Errors)
     }
 }
 
-/// The resources of a quota that a scope does not go with; none for scopes that are unknown.
+/// Returns the resources of a quota that `scope` does not allow. An unknown scope gives none.
 fn misfits<'s>(spec: &'s Value, scope: &str) -> impl Iterator<Item = &'s String> {
     let allowed = SCOPES.iter().find(|(known, _)| *known == scope);
     let allowed = allowed.map(|(_, resources)| *resources);
@@ -191,7 +191,7 @@ fn scope_selector(spec: &Value, selector: &Value, path: &FieldPath<'_>, errors: 
     }
 }
 
-/// How a scope is chosen. Those without a name are there or not.
+/// Validates the operator of a scope selector term. A scope without names can only be tested for existence.
 fn operator(term: &Value, is_nameless: bool, path: &FieldPath<'_>, errors: &mut Errors) {
     let (operator, values) = (term.text(&["operator"]), term.list(&["values"]));
     let location = path.child("operator");
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn scopes_stay_in_any_order() {
+    fn quota_scopes_are_immutable_but_may_be_reordered() {
         let old = quota(json!({"scopes": ["Terminating", "BestEffort"]}));
         let same = quota(json!({"scopes": ["BestEffort", "Terminating", "BestEffort"]}));
         assert_eq!(updated(&ResourceQuota, same, &old), [""; 0]);

@@ -1,4 +1,4 @@
-//! The names of resources, and what amounts of them may be: for containers, nodes, limits and quotas.
+//! Validation of resource names and quantities, for containers, nodes, LimitRanges and quotas.
 //!
 //! Upstream: `pkg/apis/core/validation/validation.go`.
 
@@ -7,9 +7,9 @@ use serde_json::{Map, Value};
 
 use super::checks::{Errors, invalid_each};
 
-/// What a container may ask for under a name without a domain, besides huge pages.
+/// The resources without a domain prefix that a container may request, in addition to huge pages.
 const OF_CONTAINERS: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
-/// What is counted, not measured.
+/// The resources that are counts, and must therefore be integers.
 const COUNTED: [&str; 9] = [
     "configmaps",
     "persistentvolumeclaims",
@@ -21,7 +21,7 @@ const COUNTED: [&str; 9] = [
     "services.loadbalancers",
     "services.nodeports",
 ];
-/// What a quota can limit besides, and requests and limits of [`OF_CONTAINERS`].
+/// The quota resource for requested storage. Quotas can also limit the requests and limits of [`OF_CONTAINERS`].
 const REQUESTED_STORAGE: &str = "requests.storage";
 const HUGE_PAGES: &str = "hugepages-";
 const REQUESTS: &str = "requests.";
@@ -30,7 +30,7 @@ pub(super) fn is_huge_pages(name: &str) -> bool {
     name.starts_with(HUGE_PAGES)
 }
 
-/// Whether a quota knows a resource under this name without a domain.
+/// Returns whether `name` is a standard quota resource without a domain prefix.
 pub(super) fn is_quota_resource(name: &str) -> bool {
     let of_containers = ["", REQUESTS, "limits."].iter().any(|prefix| {
         let rest = name.strip_prefix(prefix);
@@ -52,19 +52,19 @@ pub(super) fn is_native(name: &str) -> bool {
     !name.contains('/') || name.contains("kubernetes.io/")
 }
 
-/// Whether somebody else than Kubernetes provides the resource.
+/// Returns whether the resource is an extended resource, which something other than Kubernetes provides.
 pub fn is_extended_resource_name(name: &str) -> bool {
     !is_native(name)
         && !name.starts_with(REQUESTS)
         && qualified_name_errors(&format!("{REQUESTS}{name}")).is_empty()
 }
 
-/// Whether all containers may have limits that are more than there is.
+/// Returns whether the resource may be overcommitted, so that the containers' limits may exceed what a node has.
 pub(super) fn may_overcommit(name: &str) -> bool {
     is_native(name) && !is_huge_pages(name)
 }
 
-/// A resource's name. Returns whether it is one.
+/// Validates a resource's name, and returns whether it is valid.
 pub(super) fn resource_name(name: &str, path: &FieldPath<'_>, errors: &mut Errors) -> bool {
     let wrong = qualified_name_errors(name);
     if !wrong.is_empty() {
@@ -79,7 +79,7 @@ pub(super) fn resource_name(name: &str, path: &FieldPath<'_>, errors: &mut Error
     is_known
 }
 
-/// The name of a resource that a container can ask for.
+/// Validates the name of a resource that a container requests.
 pub(super) fn container_resource_name(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     resource_name(name, path, errors);
     let detail = if name.contains('/') {
@@ -96,12 +96,12 @@ pub(super) fn container_resource_name(name: &str, path: &FieldPath<'_>, errors: 
     errors.push(FieldError::invalid(path, name, detail));
 }
 
-/// The amount in a value; decoding has seen to it that there is one.
+/// Parses the quantity in a JSON value. Decoding has already ensured that it is valid.
 pub(super) fn amount(value: &Value) -> Option<Quantity> {
     Quantity::parse(value.as_str()?).ok()
 }
 
-/// An amount of a resource: not negative, and whole where the resource is counted.
+/// Validates a resource quantity: it must not be negative, and must be an integer for a counted resource.
 pub(super) fn resource_amount(
     name: &str,
     value: &Value,
@@ -120,7 +120,7 @@ pub(super) fn resource_amount(
     }
 }
 
-/// Why an amount of huge pages cannot be had: it must be so many whole pages.
+/// Returns an error if an amount of huge pages is not a multiple of the page size.
 pub(super) fn huge_pages_error(name: &str, amount: Quantity) -> Option<String> {
     let page = Quantity::parse(name.strip_prefix(HUGE_PAGES)?).ok();
     let page = page.filter(|page| page.sign() > 0 && page.milli_value() % 1000 == 0);
@@ -128,7 +128,7 @@ pub(super) fn huge_pages_error(name: &str, amount: Quantity) -> Option<String> {
     (!is_whole).then(|| format!("{amount} is not positive integer multiple of {name}"))
 }
 
-/// The amounts that a container may have at most, or asks for. Each must be one that can be had.
+/// Validates the resource names and quantities of a container's limits or requests.
 pub(super) fn container_amounts(
     amounts: Option<&Map<String, Value>>,
     path: &FieldPath<'_>,
@@ -146,7 +146,7 @@ pub(super) fn container_amounts(
     }
 }
 
-/// Huge pages alone are no request: a container needs processors or memory, too. `amounts` are its limits and requests.
+/// Rejects huge pages that come without CPU or memory. `amounts` are the container's limits and requests.
 pub(super) fn huge_pages_alone(
     amounts: &[Option<&Map<String, Value>>],
     path: &FieldPath<'_>,
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_known_or_have_a_domain() {
+    fn resource_names_must_be_standard_or_have_a_domain() {
         const STANDARD: &str = "must be a standard resource type or fully qualified";
         const CONTAINER: &str = "must be a standard resource for containers";
         const EXTENDED: &str = "doesn't follow extended resource name standard";
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn amounts_can_be_had() {
+    fn resource_quantities_are_validated() {
         const NOT_AN_INTEGER: &str = "must be an integer";
         for (name, amount, expected) in [
             ("cpu", "500m", ""),

@@ -1,4 +1,4 @@
-//! Roles and cluster roles: what may be done.
+//! Validation of Roles and ClusterRoles.
 //!
 //! Upstream: `pkg/registry/rbac/role`.
 
@@ -54,7 +54,7 @@ impl Role {
     }
 }
 
-/// Which other roles a role takes its rules from.
+/// Validates the selectors of the other roles whose rules a ClusterRole aggregates.
 fn selectors(selectors: &[Value], errors: &mut Errors) {
     let list = FieldPath::root("aggregationRule.clusterRoleSelectors");
     if selectors.is_empty() {

@@ -1,4 +1,4 @@
-//! Bindings of roles and cluster roles: who may do what a role says.
+//! Defaulting and validation of RoleBindings and ClusterRoleBindings.
 //!
 //! Upstream: `pkg/registry/rbac/rolebinding`.
 
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn bindings_keep_their_role() {
+    fn role_reference_of_a_binding_is_immutable() {
         let user = json!({"kind": "User", "name": "u"});
         let rules = RoleBinding { namespaced: true };
         let old = binding("a", user.clone());

@@ -55,7 +55,8 @@ impl RestStrategy for RuntimeClass {
     }
 }
 
-/// Pods get the tolerations besides their own; how long each is tolerated makes no difference.
+/// Rejects duplicate tolerations of a RuntimeClass, which pods get in addition to their own. `tolerationSeconds` is ignored in the
+/// comparison.
 fn unique(tolerations: &[Value], path: &FieldPath<'_>, errors: &mut Errors) {
     let mut seen = HashSet::new();
     for (i, toleration) in tolerations.iter().enumerate() {

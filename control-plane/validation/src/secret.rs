@@ -1,4 +1,4 @@
-//! Secrets. What they hold never stands in a message.
+//! Defaulting and validation of Secrets. Their data never appears in a message.
 //!
 //! Upstream: `pkg/registry/core/secret`.
 
@@ -58,7 +58,7 @@ fn bytes(object: &Value, key: &str) -> Vec<u8> {
     STANDARD.decode(text).unwrap_or_default()
 }
 
-/// `stringData` is a way to write `data` and is never read back.
+/// Merges `stringData` into `data`. It is write-only, and never read back.
 fn merge_plain_data(object: &mut Value) {
     let Some(plain) = object
         .as_object_mut()
@@ -82,7 +82,7 @@ fn merge_plain_data(object: &mut Value) {
     }
 }
 
-/// What a secret's type asks for.
+/// Checks that a Secret has what its type requires.
 fn typed(object: &Value, errors: &mut Errors) {
     let path = FieldPath::root("data");
     let has = |key: &str| object.field(&["data", key]).is_some();
@@ -112,7 +112,7 @@ fn typed(object: &Value, errors: &mut Errors) {
     }
 }
 
-/// Credentials for registries: a JSON object.
+/// Checks that the registry credentials under `key` are a JSON object.
 fn registries(object: &Value, key: &str, errors: &mut Errors) {
     let data = FieldPath::root("data");
     let path = data.key(key);
@@ -149,7 +149,7 @@ mod tests {
     use crate::check::{created, stored, updated};
 
     #[test]
-    fn plain_data_is_encoded() {
+    fn string_data_is_encoded_into_data() {
         let object = stored(
             &Secret,
             json!({"metadata": {}, "data": {"a": "eA=="}, "stringData": {"a": "y", "b": "z"}}),
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn types_ask_for_keys() {
+    fn secret_types_require_their_keys() {
         const REDACTED: &str = "Invalid value: \"<secret contents redacted>\"";
         for (kind, data, expected) in [
             (
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_that_are_none_are_warned_of() {
+    fn tls_secret_with_an_invalid_key_pair_causes_a_warning() {
         let object = json!({"type": TLS, "data": {"tls.crt": "eA==", "tls.key": "eA=="}});
         let why = "tls: failed to find any PEM data in certificate input";
         assert_eq!(Secret.warnings(&object, None), [why]);

@@ -1,4 +1,4 @@
-//! Services. Addresses and ports are allocated elsewhere, after these rules.
+//! Defaulting and validation of Services. Addresses and ports are allocated elsewhere, after validation.
 //!
 //! Upstream: `pkg/registry/core/service`.
 
@@ -36,7 +36,7 @@ impl RestStrategy for Service {
         drop_unused(service, old);
     }
 
-    /// Where the addresses are at error, upstream looks no further: it allocates them first.
+    /// Validates a new Service. If its cluster IPs are invalid, only those errors are reported, because upstream allocates them first.
     fn validate_create(&self, service: &Value, errors: &mut Errors) {
         if !address_errors(service, errors) {
             validate(service, errors);
@@ -70,7 +70,7 @@ pub(super) fn service_type(service: &Value) -> &str {
     service.text(&["spec", "type"])
 }
 
-/// Whether the service has addresses of its own; others are a name for something elsewhere.
+/// Returns whether the Service has cluster IPs of its own, unlike an `ExternalName` Service.
 pub(super) fn has_address(service: &Value) -> bool {
     service_type(service) != "ExternalName"
 }
@@ -80,7 +80,7 @@ pub(super) fn is_headless(service: &Value) -> bool {
     matches!(ips, [ip] if ip == "None")
 }
 
-/// Whether clients outside the cluster reach it.
+/// Returns whether clients outside the cluster can reach the Service.
 pub(super) fn is_external(service: &Value) -> bool {
     let has_ips = !service.list(&["spec", "externalIPs"]).is_empty();
     match service_type(service) {
@@ -93,7 +93,7 @@ pub(super) fn has_node_ports(service: &Value) -> bool {
     matches!(service_type(service), "NodePort" | "LoadBalancer")
 }
 
-/// Whether load balancers ask nodes if they have an endpoint.
+/// Returns whether the Service needs a health check node port, by which load balancers find the nodes that have an endpoint.
 pub(super) fn needs_health_check(service: &Value) -> bool {
     service_type(service) == "LoadBalancer"
         && service.text(&["spec", "externalTrafficPolicy"]) == "Local"

@@ -33,7 +33,7 @@ impl RestStrategy for ServiceAccount {
     }
 }
 
-/// Of a secret only the name counts; it is in the account's namespace.
+/// Reduces a service account's reference to a Secret to its name. The Secret is always in the account's namespace.
 fn keep_name(secret: &mut Value) {
     let name = secret.text(&["name"]);
     *secret = match name {
@@ -48,7 +48,7 @@ mod tests {
     use crate::check::stored;
 
     #[test]
-    fn secrets_are_named_and_no_more() {
+    fn secret_references_keep_only_their_name() {
         let object =
             json!({"metadata": {"name": "a"}, "secrets": [{"name": "s", "namespace": "other"}]});
         assert_eq!(
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn the_old_annotation_is_warned_of_once() {
+    fn mountable_secrets_annotation_causes_a_warning_only_once() {
         let object = json!({"metadata": {"annotations": {MOUNTABLE_SECRETS: "true"}}});
         assert_eq!(ServiceAccount.warnings(&object, None).len(), 1);
         assert!(ServiceAccount.warnings(&object, Some(&object)).is_empty());

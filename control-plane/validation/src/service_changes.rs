@@ -1,4 +1,4 @@
-//! What becomes of a service's addresses and ports when it changes.
+//! Carries over or drops a Service's allocated addresses and ports in an update.
 //!
 //! Upstream: `pkg/registry/core/service/strategy.go`.
 
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::service::{has_address, has_node_ports, is_external, needs_health_check, service_type};
 use super::values::{each, get_mut, set};
 
-/// What was allocated and is left out by the client stays, while the service still needs it.
+/// Keeps the allocated addresses and ports that the client omitted, as long as the Service still needs them.
 pub(super) fn keep_allocated(service: &mut Value, old: &Value) {
     if has_address(service) && has_address(old) {
         for field in ["clusterIP", "clusterIPs", "ipFamilyPolicy"] {
@@ -57,7 +57,7 @@ fn node_ports(service: &Value) -> HashSet<i64> {
     ports.filter(|port| *port != 0).collect()
 }
 
-/// A port that has kept its name keeps its number on nodes.
+/// Keeps the node port of each Service port whose name is unchanged.
 fn keep_node_ports(service: &mut Value, old: &Value) {
     let (given, before) = (node_ports(service), node_ports(old));
     let old_ports = old.list(&["spec", "ports"]).iter();
@@ -78,7 +78,7 @@ fn keep_node_ports(service: &mut Value, old: &Value) {
     }
 }
 
-/// `clusterIP` is the first of `clusterIPs`. Older clients know only the one, and a change of it is meant for both.
+/// Keeps `clusterIP` equal to the first of `clusterIPs`. Older clients know only `clusterIP`, so a change of it applies to both.
 pub(super) fn mirror_cluster_ip(service: &mut Value, old: Option<&Value>) {
     let single = |service: &Value| service.text(&["spec", "clusterIP"]).to_owned();
     let all = |service: &Value| service.list(&["spec", "clusterIPs"]).to_vec();
@@ -102,7 +102,7 @@ pub(super) fn mirror_cluster_ip(service: &mut Value, old: Option<&Value>) {
     }
 }
 
-/// What only the old kind of service had goes, unless the client set it again.
+/// Drops the fields that only the Service's old type used, unless the client set them again.
 pub(super) fn drop_unused(service: &mut Value, old: &Value) {
     let of = |service: &Value, field: &str| service.field(&["spec", field]).cloned();
     let is_same = |service: &Value, field: &str| of(service, field) == of(old, field);

@@ -1,4 +1,4 @@
-//! What must hold for a service besides its addresses.
+//! Validation of a Service's fields other than its cluster IPs.
 //!
 //! Upstream: `pkg/apis/core/validation/validation.go`.
 
@@ -55,7 +55,7 @@ pub(super) fn validate(service: &Value, errors: &mut Errors) {
     traffic(service, spec, &path, errors);
 }
 
-/// One annotation has two names.
+/// Checks that the topology mode annotation and its older name, the topology hints annotation, agree if both are set.
 fn topology(service: &Value, errors: &mut Errors) {
     let mode = service.annotation(TOPOLOGY_MODE);
     if let (Some(mode), Some(hints)) = (mode, service.annotation(TOPOLOGY_HINTS))
@@ -119,7 +119,7 @@ fn port<'s>(
     app_protocol(port, path, errors);
 }
 
-/// `path` is that of the configuration of the affinity.
+/// Validates a Service's session affinity. `path` is that of the affinity's configuration.
 fn affinity(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let config = spec.field(&["sessionAffinityConfig"]);
     match (spec.text(&["sessionAffinity"]), config) {
@@ -179,7 +179,7 @@ fn unique_ports(ports: &[Value], kind: &str, list: &FieldPath<'_>, errors: &mut 
     }
 }
 
-/// Who may use a load balancer: a field, or an annotation from before there was one.
+/// Validates the source ranges that may use a load balancer, given in a field or in the older annotation.
 fn source_ranges(service: &Value, errors: &mut Errors) {
     let is_balanced = service_type(service) == "LoadBalancer";
     let ranges = service.list(&["spec", "loadBalancerSourceRanges"]);
@@ -205,7 +205,7 @@ fn source_ranges(service: &Value, errors: &mut Errors) {
     }
 }
 
-/// What only load balancers have.
+/// Validates the fields that only LoadBalancer Services may have.
 fn balancer(service: &Value, spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let field = "allocateLoadBalancerNodePorts";
     if service_type(service) != "LoadBalancer" && spec.field(&[field]).is_some() {
@@ -258,7 +258,7 @@ fn traffic(service: &Value, spec: &Value, path: &FieldPath<'_>, errors: &mut Err
     one_of_if_set(spec, "trafficDistribution", &locations, path, errors);
 }
 
-/// What of the path to a service may not change.
+/// Rejects changes to the immutable traffic settings of a Service, such as `loadBalancerClass`.
 pub(super) fn traffic_change(service: &Value, old: &Value, errors: &mut Errors) {
     let class = |service: &Value| service["spec"]["loadBalancerClass"].clone();
     let are_balanced = [service, old]
@@ -278,7 +278,7 @@ pub(super) fn traffic_change(service: &Value, old: &Value, errors: &mut Errors) 
     }
 }
 
-/// Where a load balancer takes requests for the service.
+/// Validates the load balancer's ingress points in a Service's status.
 pub(super) fn entry_points(service: &Value, list: &FieldPath<'_>, errors: &mut Errors) {
     let points = ingress::entry_points(service);
     if service_type(service) != "LoadBalancer" && !points.is_empty() {

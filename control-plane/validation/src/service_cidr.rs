@@ -1,4 +1,4 @@
-//! ServiceCIDRs: what addresses of Services are taken from.
+//! Validation of ServiceCIDRs, the ranges from which the addresses of Services are allocated.
 //!
 //! Upstream: `pkg/registry/networking/servicecidr`.
 
@@ -40,7 +40,7 @@ impl RestStrategy for ServiceCidr {
         }
     }
 
-    /// Nothing changes but that a network of the other family may come.
+    /// Validates an update of a ServiceCIDR. The only allowed change is adding a CIDR of the other IP family.
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
         let cidrs = |object: &Value| object.list(&["spec", "cidrs"]).to_vec();
         let (new, old) = (cidrs(object), cidrs(old));
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn each_family_has_one() {
+    fn service_cidr_has_at_most_one_range_per_family() {
         for (cidrs, count) in [
             (&["10.0.0.0/24"][..], 0),
             (&["10.0.0.0/24", "fd00::/64"], 0),
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn another_family_may_come() {
+    fn range_of_the_other_family_may_be_added_to_a_service_cidr() {
         let old = cidr(&["10.0.0.0/24"]);
         for (cidrs, expected) in [
             (&["10.0.0.0/24"][..], ""),

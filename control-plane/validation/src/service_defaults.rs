@@ -1,4 +1,4 @@
-//! What a service gets that its client left out.
+//! The defaults of a Service.
 //!
 //! Upstream: `pkg/apis/core/v1/defaults.go`.
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::service::service_type;
 use super::values::{each, fill, fill_text, get_mut, set};
 
-/// Seconds for which a client stays with its endpoint.
+/// The default timeout of a Service's session affinity, in seconds.
 const AFFINITY_SECONDS: i64 = 10_800;
 
 pub(super) fn spec_defaults(spec: &mut Value) {
@@ -50,7 +50,7 @@ pub(super) fn spec_defaults(spec: &mut Value) {
     }
 }
 
-/// How packets come from a load balancer: with its address as their destination, unless it says otherwise.
+/// Defaults the `ipMode` of the load balancer's ingress points, so that packets arrive with its address as their destination.
 pub(super) fn entry_modes(service: &mut Value) {
     if service_type(service) != "LoadBalancer" {
         return;

@@ -1,4 +1,4 @@
-//! The addresses of a service and their families: at most one of each.
+//! Validation of a Service's cluster IPs and IP families, with at most one address per family.
 //!
 //! Upstream: `pkg/apis/core/validation/validation.go`.
 
@@ -19,7 +19,7 @@ fn texts(list: &[Value]) -> impl Iterator<Item = &str> {
     list.iter().map(|text| text.as_str().unwrap_or_default())
 }
 
-/// Rejects addresses that do not go together. Returns whether there are any.
+/// Checks that a Service's cluster IP fields are consistent. Returns whether it found any errors.
 pub(super) fn address_errors(service: &Value, errors: &mut Errors) -> bool {
     if !has_address(service) {
         return false;
@@ -63,7 +63,7 @@ fn families(families: &[Value], path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// Returns whether each is an address (or the first and only `None`).
+/// Validates a list of cluster IPs. Returns whether each is an address, or `None` is the only entry.
 fn addresses(ips: &[Value], path: &FieldPath<'_>, errors: &mut Errors) -> bool {
     let mut are_right = true;
     for (i, text) in texts(ips).enumerate() {
@@ -105,7 +105,7 @@ fn fit_families(ips: &[Value], families: &[Value], path: &FieldPath<'_>, errors:
     }
 }
 
-/// Whether the addresses of a service stay with it through a change.
+/// Returns whether a Service has cluster IPs both before and after an update, and is not headless in both.
 fn keeps_addresses(service: &Value, old: &Value) -> bool {
     has_address(service) && has_address(old) && !(is_headless(service) && is_headless(old))
 }
@@ -120,7 +120,7 @@ fn single_stack(service: &Value, why: &str, errors: &mut Errors) {
     }
 }
 
-/// An address may come or go beside the first one, which stays.
+/// Validates an update of the cluster IPs. A second address may be added or removed, but the first is immutable.
 pub(super) fn address_change(service: &Value, old: &Value, errors: &mut Errors) {
     if !keeps_addresses(service, old) {
         return;
@@ -148,7 +148,7 @@ pub(super) fn address_change(service: &Value, old: &Value, errors: &mut Errors) 
     }
 }
 
-/// The same for the families, but that a service that gets or loses its address may choose them again.
+/// Validates an update of the IP families. The first is immutable, unless the Service gains or loses its cluster IP.
 pub(super) fn family_change(service: &Value, old: &Value, errors: &mut Errors) {
     if !keeps_addresses(service, old) || is_headless(service) != is_headless(old) {
         return;

@@ -1,4 +1,4 @@
-//! What users of services are warned of: fields without effect, and old ways to say something.
+//! Warnings about Services: fields without effect, and deprecated settings.
 //!
 //! Upstream: `pkg/api/service/warnings.go`.
 

@@ -4,7 +4,7 @@
 use api_machinery::{FieldError, FieldErrors, FieldPath, ObjectExt};
 use serde_json::Value;
 
-/// The most that a spec may have, of what, and how that is counted.
+/// A size limit on a spec: the maximum, the name of what is counted, and the function that counts it.
 type Limit = (usize, &'static str, fn(&Value) -> usize);
 
 const POD: &[Limit] = &[
@@ -57,7 +57,7 @@ const SERVICE: &[Limit] = &[(
     },
 )];
 
-/// Where a kind has the spec that is limited.
+/// Returns the path of a kind's limited spec, and the limits that apply to it.
 fn limits_of(group: &str, kind: &str) -> (&'static [&'static str], &'static [Limit]) {
     match (group, kind) {
         ("", "Pod") => (&["spec"], POD),
@@ -99,7 +99,7 @@ fn lengths(parent: &Value, lists: &[&str]) -> usize {
     lists.iter().map(|name| parent.list(&[name]).len()).sum()
 }
 
-/// Scalars, lists and maps.
+/// Counts the scalars, lists and maps in a JSON value.
 fn values(value: &Value) -> usize {
     match value {
         Value::Null => 0,

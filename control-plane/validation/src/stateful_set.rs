@@ -1,4 +1,4 @@
-//! Stateful sets.
+//! Defaulting and validation of StatefulSets.
 //!
 //! Upstream: `pkg/registry/apps/statefulset`.
 
@@ -13,7 +13,7 @@ use super::values::{each, fill, fill_text, get_mut, map_in};
 use super::workload_checks as workload;
 use super::{RestStrategy, claim_checks, pod_defaults};
 
-/// What may change of the spec.
+/// The fields of a StatefulSet's spec that an update may change.
 const MUTABLE_FIELDS: [&str; 7] = [
     "replicas",
     "template",
@@ -38,7 +38,7 @@ const PARTS: [&str; 4] = [
     "updatedReplicas",
     "availableReplicas",
 ];
-/// Belongs to a feature that is off by default.
+/// The path of `maxUnavailable`, whose feature is disabled by default.
 const MAX_UNAVAILABLE: [&str; 4] = ["spec", "updateStrategy", "rollingUpdate", "maxUnavailable"];
 
 pub(super) struct StatefulSet;
@@ -162,7 +162,7 @@ fn update_strategy(spec: &mut Value) {
     }
 }
 
-/// How pods are started and replaced, and what becomes of their claims.
+/// Validates a StatefulSet's pod management policy, update strategy and claim retention policy.
 fn strategies(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let policy = spec.text(&["podManagementPolicy"]);
     if !matches!(policy, "OrderedReady" | "Parallel") {
@@ -244,8 +244,8 @@ fn strategy(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// The spec as it counts for pods: with a volume for every claim template, so that mounts of them are found, and without
-/// the host names that each pod gets from the set.
+/// Returns the spec with the template as its pods will have it: with a volume for every claim template, so that their mounts are valid, and
+/// without the host names that the set gives each pod.
 fn as_pods_are_made(spec: &Value) -> Value {
     let mut spec = spec.clone();
     let claims = spec.list(&["volumeClaimTemplates"]).iter();
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn most_of_the_spec_is_fixed() {
+    fn most_of_a_stateful_set_spec_is_immutable() {
         assert_eq!(created(&StatefulSet, set(json!({}))), [""; 0]);
         assert_eq!(
             updated(&StatefulSet, set(json!({"replicas": 3})), &set(json!({}))),
@@ -312,14 +312,14 @@ mod tests {
     }
 
     #[test]
-    fn negative_histories_are_kept_whole() {
+    fn negative_revision_history_limit_is_accepted_with_a_warning() {
         let object = stored(&StatefulSet, set(json!({"revisionHistoryLimit": -1})));
         assert_eq!(created(&StatefulSet, object.clone()), [""; 0]);
         assert_eq!(StatefulSet.warnings(&object, None).len(), 1);
     }
 
     #[test]
-    fn fields_of_features_that_are_off_go_unless_they_were_there() {
+    fn fields_of_disabled_features_are_dropped_unless_already_set() {
         let strategy = json!({"rollingUpdate": {"maxUnavailable": 2}});
         let mut object = stored(&StatefulSet, set(json!({"updateStrategy": strategy})));
         assert_eq!(object.field(&MAX_UNAVAILABLE), None);

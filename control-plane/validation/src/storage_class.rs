@@ -1,4 +1,5 @@
-//! Classes of volumes: how they are made, and what can be changed of them later.
+//! Validation of the classes of volumes: StorageClasses, which say how volumes are provisioned, and the classes of attributes that can be
+//! changed later.
 //!
 //! Upstream: `pkg/registry/storage/storageclass`.
 
@@ -13,9 +14,9 @@ use super::names;
 use super::node_selectors::deprecated_node_label;
 use super::values::fill;
 
-/// Entries that the parameters of a class may have.
+/// The maximum number of parameters of a class.
 const PARAMETERS_LIMIT: usize = 512;
-/// Bytes that they may have together.
+/// The maximum total size of a class's parameters, in bytes.
 const PARAMETERS_BYTES: usize = 256 << 10;
 const RECLAIM_POLICIES: [&str; 2] = ["Delete", "Retain"];
 const BINDING_MODES: [&str; 2] = ["Immediate", "WaitForFirstConsumer"];
@@ -95,7 +96,7 @@ impl RestStrategy for VolumeAttributesClass {
     }
 }
 
-/// Who makes the volumes. Upper case is let through.
+/// Validates the name of the provisioner or driver in `field`. Upper case is accepted.
 fn provisioner(object: &Value, field: &str, errors: &mut Errors) {
     let path = FieldPath::root(field);
     match object.text(&[field]) {
@@ -124,10 +125,10 @@ fn parameters(object: &Value, errors: &mut Errors) {
     }
 }
 
-/// What a term asks for: values by label.
+/// A topology selector term: the allowed values of each label.
 type Term<'t> = BTreeMap<&'t str, BTreeSet<&'t str>>;
 
-/// Where volumes may be made.
+/// Validates `allowedTopologies`, which restricts where volumes may be provisioned.
 fn topologies(terms: &[Value], errors: &mut Errors) {
     let list = FieldPath::root("allowedTopologies");
     let mut seen: BTreeMap<Term<'_>, usize> = BTreeMap::new();
@@ -210,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn classes_keep_their_parameters() {
+    fn class_parameters_are_immutable() {
         let old = json!({"provisioner": "p", "driverName": "p", "parameters": {"a": "b"}});
         let mut new = old.clone();
         new["parameters"]["a"] = json!("c");

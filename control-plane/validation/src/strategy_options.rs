@@ -1,27 +1,27 @@
-//! How kinds differ in the mechanics of writing: which may be created by a PUT, which respond to a delete with the object...
+//! The per-kind options of the write path, such as whether a PUT may create an object and whether a delete returns it.
 //!
-//! Facts of Kubernetes as rows of one table; what needs code is a [`RestStrategy`](crate::RestStrategy).
+//! They are facts of Kubernetes, kept in one table. Behaviour that needs code is in a [`RestStrategy`](crate::RestStrategy).
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/registry/rest`.
 
 use crate::subresources::METADATA;
 
-/// What a name may look like.
+/// The format that the names of a kind's objects must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NameFormat {
     /// At most 253 characters of `[a-z0-9.-]`.
     DnsSubdomain,
-    /// The same, in the words of upstream's newer checks; what a name is made from is not checked then.
+    /// A DNS subdomain, with the messages of upstream's newer checks. `generateName` is not validated then.
     LongName,
     /// At most 63 characters of `[a-z0-9-]`.
     DnsLabel,
     /// Anything that can stand in a path: not `.`, `..`, and without `/` and `%`.
     PathSegment,
-    /// An IP address as it is printed.
+    /// An IP address in canonical form.
     IpAddress,
 }
 
-/// What becomes of dependents when a delete does not say.
+/// The default handling of an object's dependents, for a delete that sets no propagation policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GarbageCollectionPolicy {
     Background,
@@ -30,20 +30,20 @@ pub enum GarbageCollectionPolicy {
     Unsupported,
 }
 
-/// What `metadata.generation` counts, of kinds that have it.
+/// The changes that increment `metadata.generation`, for kinds that have it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GenerationPolicy {
-    /// Changes of what is desired, from 1 on.
+    /// The generation starts at 1 and counts changes to the desired state.
     Desired,
-    /// Those, and changes of labels.
+    /// The generation counts changes to the desired state and to the labels.
     DesiredAndLabels,
-    /// Nothing: it stays 1.
+    /// The generation always stays 1.
     Nothing,
-    /// Changes of what is desired; a new object has none.
+    /// The generation is unset on a new object, and counts changes to the desired state.
     FromFirstChange,
 }
 
-/// The mechanics of one kind's writes.
+/// The options that control how the API server writes objects of one kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StrategyOptions {
     /// A PUT to a name that does not exist creates it.
@@ -56,7 +56,7 @@ pub struct StrategyOptions {
     pub dependents: GarbageCollectionPolicy,
     /// Metadata that a write through `/status` leaves as it was.
     pub status_keeps: &'static [&'static str],
-    /// Who creates it may say its status at once.
+    /// Whether a create request may set the object's status.
     pub created_with_status: bool,
     pub generation: GenerationPolicy,
 }
@@ -71,7 +71,7 @@ const PLAIN: StrategyOptions = StrategyOptions {
     created_with_status: false,
     generation: GenerationPolicy::Desired,
 };
-/// `/status` changes no metadata.
+/// The options of kinds whose `/status` subresource changes no metadata.
 const STATUS_ONLY: StrategyOptions = StrategyOptions {
     status_keeps: METADATA,
     ..PLAIN
@@ -113,7 +113,7 @@ const LABEL: StrategyOptions = StrategyOptions {
     ..PLAIN
 };
 
-/// Group, plural, strategy; kinds that are not here are plain.
+/// The options of each kind, by group and plural name. Kinds that are not listed have the defaults.
 const TABLE: &[(&str, &str, StrategyOptions)] = &[
     ("", "endpoints", CREATED_BY_PUT),
     (
@@ -335,10 +335,10 @@ const TABLE: &[(&str, &str, StrategyOptions)] = &[
     ("storage.k8s.io", "volumeattributesclasses", RETURNED),
 ];
 
-/// The mechanics of custom resources.
+/// The strategy options of custom resources.
 pub static CUSTOM_RESOURCE_OPTIONS: StrategyOptions = STATUS_ONLY_CONDITIONAL;
 
-/// The mechanics of a kind.
+/// Returns the strategy options of a kind.
 pub fn strategy_options_for(group: &str, plural: &str) -> &'static StrategyOptions {
     TABLE
         .iter()
@@ -346,8 +346,8 @@ pub fn strategy_options_for(group: &str, plural: &str) -> &'static StrategyOptio
         .map_or(&PLAIN, |(_, _, strategy)| strategy)
 }
 
-/// How often upstream looks at an object's metadata on an update: twice for every kind, and again in the rules of most. Each
-/// time adds the same causes to the response.
+/// Returns how many times upstream validates an object's metadata in an update: twice for every kind, and again in the strategies of most.
+/// Each time adds the same causes to the response.
 pub fn metadata_checks(plural: &str) -> usize {
     const ONCE_MORE: [&str; 29] = [
         "cronjobs",

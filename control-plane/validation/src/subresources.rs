@@ -1,8 +1,8 @@
-//! Subresources through which clients change a part of an object: one row and one small file of rules each.
+//! The subresources through which clients change a part of an object. Each has one table entry and one small file of rules.
 //!
-//! A row lists the fields that are the client's to change. All else stays as it was, whatever the client sends, so that a
-//! right to a subresource is a right to those fields. `status` has no row: every kind has it, and its rules are the
-//! kind's own; which metadata it changes is a column of the strategies.
+//! An entry lists the fields that the client may change. Everything else keeps its old value, whatever the client sends, so that permission
+//! for a subresource is permission for exactly those fields. `status` has no entry: every kind has it, its rules are the kind's own, and
+//! the strategy options say which metadata it may change.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp, member_mut};
 use serde_json::{Map, Value};
@@ -14,24 +14,24 @@ use super::{certificate_signing_request, ephemeral_containers, namespace, resize
 /// All metadata that clients could change.
 pub(crate) const METADATA: &[&str] = &["annotations", "finalizers", "labels", "ownerReferences"];
 
-/// Stands for every element of a list in the path of a field.
+/// The wildcard in a field path that stands for every element of a list.
 const EACH: &str = "*";
 
-/// What is particular to a part of an object.
+/// The preparation and validation that are specific to one subresource.
 pub trait SubresourceStrategy: Send + Sync {
-    /// Sets what is the server's own. All beyond the part is the old one already.
+    /// Sets the server-owned fields. Everything outside the subresource's fields has already been reset to the old value.
     fn prepare(&self, _object: &mut Value, _old: &Value, _now: Timestamp) {}
 
     fn validate(&self, object: &Value, old: &Value, errors: &mut Errors);
 }
 
-/// What clients change through one subresource.
+/// The fields that clients may change through one subresource.
 pub struct SubresourceUpdate {
     group: &'static str,
     plural: &'static str,
     subresource: &'static str,
     fields: &'static [&'static [&'static str]],
-    /// Metadata that stays as well.
+    /// The metadata fields that also keep their old values.
     keeps: &'static [&'static str],
     pub strategy: &'static dyn SubresourceStrategy,
 }
@@ -77,7 +77,7 @@ const TABLE: &[SubresourceUpdate] = &[
     },
 ];
 
-/// The part that a subresource changes.
+/// Looks up the fields that a subresource may change.
 pub fn subresource_update_for(
     group: &str,
     plural: &str,
@@ -90,7 +90,7 @@ pub fn subresource_update_for(
 }
 
 impl SubresourceUpdate {
-    /// The old object with what the client may change of it.
+    /// Returns the old object with the fields that this subresource may change taken from `requested`.
     pub fn of(&self, requested: &Value, old: &Value, errors: &mut Errors) -> Value {
         let mut object = with_members(requested.clone(), old, &[], self.keeps);
         let mut lists: Vec<(&[&str], bool)> = Vec::new();
@@ -116,7 +116,8 @@ impl SubresourceUpdate {
         object
     }
 
-    /// Whether a list has the elements that it had, in their order; only then parts of them can be distinguished.
+    /// Checks that a list has the same elements as before, in the same order, and returns whether it does. Only then can the fields of its
+    /// elements be matched up.
     fn same_elements(
         &self,
         list: &[&str],
@@ -145,7 +146,7 @@ impl SubresourceUpdate {
     }
 }
 
-/// The old object with the metadata and some other members of the requested one, except for the metadata that stays.
+/// Returns the old object with the metadata and the members `names` of the requested one, except for the metadata in `keeps`.
 pub fn with_members(mut requested: Value, old: &Value, names: &[&str], keeps: &[&str]) -> Value {
     let members = requested.map_mut(&[]);
     let mut object = Map::with_capacity(members.len());
@@ -171,7 +172,7 @@ pub fn with_members(mut requested: Value, old: &Value, names: &[&str], keeps: &[
     object
 }
 
-/// Equal, and with all members in the same order.
+/// Returns whether two values are equal and have all their members in the same order.
 fn is_identical(one: &Value, other: &Value) -> bool {
     match (one, other) {
         (Value::Object(one), Value::Object(other)) => {
@@ -188,7 +189,7 @@ fn is_identical(one: &Value, other: &Value) -> bool {
     }
 }
 
-/// Gives a field the value, or the absence, that it has in another object.
+/// Copies the field at `path` from another object, or removes it if that object lacks it.
 pub fn copy_field(object: &mut Value, from: &Value, path: &[&str]) {
     match from.field(path) {
         Some(value)
@@ -208,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_row_names_a_subresource_that_shows_its_object() {
+    fn every_table_entry_names_a_subresource_of_the_same_kind_as_its_parent() {
         let kinds = KindTable::builtin();
         for part in TABLE {
             let kind = kinds
@@ -220,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_listed_stays() {
+    fn subresource_update_keeps_the_fields_that_are_not_listed() {
         let pod = |image: &str, cpu: &str, label: &str| {
             json!({"metadata": {"name": "p", "labels": {"a": label}}, "status": {"phase": label},
                 "spec": {"nodeName": label, "containers": [{"name": "c", "image": image, "resources": {"limits": {"cpu": cpu}}}]}})
@@ -236,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn elements_are_distinguished_by_their_order() {
+    fn subresource_update_matches_list_elements_by_their_order() {
         let pod = |names: &[&str]| {
             let containers: Vec<Value> = names
                 .iter()

@@ -1,4 +1,4 @@
-//! What keeps pods away from a node.
+//! Validation of node taints.
 //!
 //! Upstream: `pkg/apis/core/validation/validation.go`.
 

@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn templates_name_nothing() {
+    fn claim_template_metadata_may_not_set_a_name() {
         let metadata = json!({"labels": {"a": "b"}, "annotations": {"A": "x y"}, "name": "x", "creationTimestamp": null});
         let mut errors = Errors::new();
         template_metadata(&metadata, &FieldPath::root("metadata"), &mut errors);

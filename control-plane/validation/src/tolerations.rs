@@ -1,4 +1,4 @@
-//! Taints and what tolerates them.
+//! Validation of tolerations.
 //!
 //! Upstream: `pkg/apis/core/validation/validation.go`.
 
@@ -36,7 +36,7 @@ pub(super) fn tolerations(list: &[Value], path: &FieldPath<'_>, errors: &mut Err
     }
 }
 
-/// What an operator lets stand beside it. Upstream names the field of the operator for errors of either.
+/// Validates a toleration's value against its operator. Like upstream, it reports errors in either at the operator's field.
 fn value(operator: &str, value: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     let path = path.child("operator");
     match operator {

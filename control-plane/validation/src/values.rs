@@ -30,7 +30,7 @@ pub(super) fn fill_number(object: &mut Value, field: &str, number: i64) {
     }
 }
 
-/// Gives `field` a value, whatever it has.
+/// Sets `field` to `value`, replacing any existing value.
 pub(super) fn set(object: &mut Value, field: &str, value: impl Into<Value>) {
     if let Some(map) = object.as_object_mut() {
         map.insert(field.to_owned(), value.into());
@@ -60,7 +60,7 @@ pub(super) fn each<'v>(object: &'v mut Value, field: &str) -> impl Iterator<Item
         .flatten()
 }
 
-/// Copies what `to` lacks from the map in `from`.
+/// Copies to the map in the field `to` the entries of the map in `from` that it lacks.
 pub(super) fn fill_entries(object: &mut Value, from: &str, to: &str) {
     let Some(source) = object.map(&[from]).filter(|map| !map.is_empty()).cloned() else {
         return;

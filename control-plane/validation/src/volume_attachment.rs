@@ -1,4 +1,4 @@
-//! VolumeAttachments: that a volume is to be attached to a node, and how that went.
+//! Validation of VolumeAttachments, which request that a volume be attached to a node, and report the result.
 //!
 //! Upstream: `pkg/registry/storage/volumeattachment`.
 
@@ -13,7 +13,7 @@ use super::persistent_volume::volume_spec;
 use super::values::{fill, get_mut};
 use super::volume_defaults;
 
-/// Bytes of what a driver reports of an attached volume.
+/// The maximum size of the metadata that a driver reports for an attached volume.
 const METADATA_BYTES: usize = 256 << 10;
 const MESSAGE_BYTES: usize = 1024;
 
@@ -109,7 +109,7 @@ mod tests {
     use crate::check::created;
 
     #[test]
-    fn attachments_name_one_volume() {
+    fn volume_attachment_must_name_exactly_one_volume() {
         const SOURCE: &str = "spec.source";
         let attachment =
             |source: Value| json!({"spec": {"attacher": "d", "nodeName": "n", "source": source}});

@@ -9,10 +9,10 @@ use super::values::{each, fill, fill_text, get_mut};
 
 /// Mode of files from ConfigMaps, Secrets and the like: 0644.
 const FILE_MODE: i64 = 0o644;
-/// Life of a projected token in seconds.
+/// The default lifetime of a projected token, in seconds.
 const TOKEN_SECONDS: i64 = 3600;
 
-/// Defaults of one volume of a pod.
+/// Applies the defaults to one volume of a pod.
 pub(super) fn volume(volume: &mut Value) {
     let has_source = volume
         .as_object()
@@ -67,7 +67,7 @@ fn downward_items(source: &mut Value) {
     }
 }
 
-/// Sources that pods and PersistentVolumes share and that only migrated drivers still read.
+/// Applies the defaults of the legacy sources that pods and PersistentVolumes share, and that only migrated drivers still read.
 pub(super) fn old_sources(holder: &mut Value) {
     if let Some(iscsi) = get_mut(holder, &["iscsi"]) {
         fill_text(iscsi, "iscsiInterface", "default");
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn volumes_are_completed() {
+    fn volume_defaults_are_applied() {
         for (mut input, expected) in [
             (json!({"name": "v"}), json!({"name": "v", "emptyDir": {}})),
             (

@@ -1,8 +1,7 @@
-//! Where the data of a volume is: the kinds of storage that pods and PersistentVolumes can both name.
+//! Validation of the volume sources that both pods and PersistentVolumes can use.
 //!
-//! Each has a row in [`SOURCES`], in the order in which a PersistentVolume is checked. Most of them are served by migrated CSI
-//! drivers, or by none any more, but their fields are still checked. What only pods can name is in
-//! `pod_checks::volumes`.
+//! Each has an entry in [`SOURCES`], in the order in which a PersistentVolume is checked. Most are served by migrated CSI drivers, or no
+//! longer by any, but their fields are still validated. The sources that only pods can use are in `pod_checks::volumes`.
 //!
 //! Upstream: `pkg/apis/core/validation/validation.go`.
 
@@ -16,7 +15,7 @@ mod block;
 mod cloud;
 mod shared;
 
-/// Who names the storage.
+/// The kind of object that has a volume source: a pod or a PersistentVolume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum VolumeOwner<'n> {
     Pod,
@@ -31,12 +30,12 @@ impl VolumeOwner<'_> {
 
 type Check = fn(&Value, VolumeOwner<'_>, &FieldPath<'_>, &mut Errors);
 
-/// One kind of storage.
+/// The validation rules of one type of volume source.
 struct Source {
     field: &'static str,
-    /// How messages name it, which is not always the field.
+    /// The source's name in error messages, which is not always its field name.
     shown: &'static str,
-    /// Texts and lists that must not be empty.
+    /// The source's string and list fields that must not be empty.
     required: &'static [&'static str],
     check: Check,
 }
@@ -50,7 +49,7 @@ const fn source(field: &'static str, required: &'static [&'static str], check: C
     }
 }
 
-/// For sources of which only the required fields are checked.
+/// The no-op validator of the sources that have only required fields to check.
 fn nothing_more(_: &Value, _: VolumeOwner<'_>, _: &FieldPath<'_>, _: &mut Errors) {}
 
 const SOURCES: &[Source] = &[
@@ -90,7 +89,7 @@ pub(super) fn fields() -> impl Iterator<Item = &'static str> {
     SOURCES.iter().map(|source| source.field)
 }
 
-/// Checks what a volume names in `field`. `path` is the volume's own. Says whether it is a source that is known here.
+/// Validates the volume source in `field`, and returns whether that is a known source. `path` is the volume's own path.
 pub(super) fn check(
     field: &str,
     value: &Value,
@@ -111,7 +110,7 @@ pub(super) fn check(
     true
 }
 
-/// A path may not climb: `..` would leave the directory that it is meant to stay in.
+/// Rejects a path that contains `..`, which would leave the directory that it must stay in.
 pub(super) fn no_climbing(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     if text.split('/').any(|step| step == "..") {
         errors.push(FieldError::invalid(path, text, "must not contain '..'"));
@@ -143,7 +142,7 @@ fn local(value: &Value, _: VolumeOwner<'_>, path: &FieldPath<'_>, errors: &mut E
     no_climbing(value.text(&["path"]), &path.child("path"), errors);
 }
 
-/// Names the Secret with the credentials, if there is one. Pods use those of their own namespace.
+/// Validates the optional reference to a Secret with a source's credentials. A pod's Secret is in its own namespace.
 fn optional_secret(
     value: &Value,
     holder: VolumeOwner<'_>,
@@ -240,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn every_source_has_fields_that_must_be_given() {
+    fn every_volume_source_checks_its_required_fields() {
         for source in SOURCES {
             let mut errors = Errors::new();
             let path = FieldPath::root("spec");
@@ -250,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_do_not_climb() {
+    fn volume_paths_may_not_contain_parent_references() {
         const MESSAGE: &str = "must not contain '..'";
         for field in ["hostPath", "local"] {
             let error = format!("spec.{field}.path: Invalid value: \"/a/../b\": {MESSAGE}");
@@ -260,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn holders_name_their_secrets_in_ways_of_their_own() {
+    fn secret_references_of_pods_and_persistent_volumes_have_different_rules() {
         let disk = json!({"volumeID": "d", "secretRef": {"name": "s"}});
         wrong("cinder", disk.clone(), VolumeOwner::Pod, &[]);
         let error = "spec.cinder.secretRef.namespace: Required value";
@@ -281,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn reserved_options_are_rejected() {
+    fn reserved_volume_options_are_rejected() {
         let options = json!({"driver": "d", "options": {"fs.K8s.io/x": "1", "size": "2"}});
         wrong(
             "flexVolume",

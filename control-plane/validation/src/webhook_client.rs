@@ -1,4 +1,4 @@
-//! Where a webhook is: a URL or a Service. For webhooks of all kinds.
+//! Validation of a webhook's client configuration, which is a URL or a Service, for all kinds of webhooks.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/util/webhook/validation.go`.
 

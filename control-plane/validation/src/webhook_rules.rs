@@ -38,7 +38,7 @@ fn texts<'a>(rule: &'a Value, field: &str) -> impl Iterator<Item = &'a str> {
     list.map(|text| text.as_str().unwrap_or_default())
 }
 
-/// A list that must not be empty, and in which `*` must stand alone.
+/// Validates a list of a rule that must not be empty, and in which `*` must be the only entry if present.
 fn names(rule: &Value, field: &str, what: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     let (list, path) = (rule.list(&[field]), path.child(field));
     if list.is_empty() {

@@ -22,12 +22,12 @@ const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const NO_SIDE_EFFECTS: [&str; 2] = ["None", "NoneOnDryRun"];
 const SIDE_EFFECTS: [&str; 4] = ["None", "NoneOnDryRun", "Some", "Unknown"];
 
-/// Configurations of either kind.
+/// The REST strategy of validating and mutating webhook configurations.
 pub(super) struct Webhooks {
     pub mutating: bool,
 }
 
-/// What old configurations may keep, since they were made before it was forbidden.
+/// The validation rules that an old webhook configuration is exempt from, because it was created before they existed.
 #[derive(Clone, Copy, Default)]
 struct Grandfathered {
     side_effects: bool,

@@ -1,4 +1,4 @@
-//! What all workloads share: selector and template, the counts in a status, and what clients are warned of.
+//! Validation shared by all workloads: the selector and template, the counts in the status, and warnings.
 //!
 //! Upstream: `pkg/apis/apps/validation`.
 
@@ -11,12 +11,12 @@ use super::checks::{Errors, label_selector, not_negative};
 use super::immutable::immutable_field;
 use super::{pod_checks, pod_disabled_fields, pod_warnings};
 
-/// How upstream shows labels and selectors.
+/// The internal type (a map of strings) as which upstream shows labels and selectors.
 const LABELS: &str = "{}s";
 const SELECTOR: &str = "*metav1.LabelSelector";
 
-/// The selector of a workload; none where it cannot be read. `kind` is upstream's word for the workload, `unreadable` its
-/// message then.
+/// Validates and parses a workload's selector, or returns `None` if it cannot be parsed. `kind` is upstream's word for the workload, and
+/// `unreadable` is its message for that case.
 pub(super) fn selector(
     spec: &Value,
     kind: &str,
@@ -41,7 +41,7 @@ pub(super) fn selector(
     parsed.ok()
 }
 
-/// A selector must not select everything.
+/// Rejects an empty selector, which would select every pod.
 pub(super) fn not_empty(selector: &Value, kind: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     let labels = selector.map(&["matchLabels"]).map_or(0, Map::len);
     if labels + selector.list(&["matchExpressions"]).len() == 0 {
@@ -51,12 +51,12 @@ pub(super) fn not_empty(selector: &Value, kind: &str, path: &FieldPath<'_>, erro
     }
 }
 
-/// Whose pods a workload takes for its own never changes.
+/// Checks that a workload's selector has not changed.
 pub(super) fn selector_stays(object: &Value, old: &Value, errors: &mut Errors) {
     immutable_field(SELECTOR, object, old, &["spec", "selector"], errors);
 }
 
-/// The template's labels must be selected.
+/// Checks that the workload's selector matches its template's labels.
 pub(super) fn template_selected(
     spec: &Value,
     selects: impl FnOnce(Option<&Map<String, Value>>) -> bool,
@@ -72,8 +72,8 @@ pub(super) fn template_selected(
     }
 }
 
-/// The template in the spec of a workload whose pods are started again for ever. `old` is the spec that an update replaces,
-/// `kind` upstream's word for the workload.
+/// Validates the pod template of a workload whose pods are always restarted. `old` is the spec that an update replaces, and `kind` is
+/// upstream's word for the workload.
 pub(super) fn template(
     spec: &Value,
     old: Option<&Value>,
@@ -101,7 +101,7 @@ pub(super) fn template(
     }
 }
 
-/// Takes fields out of the template that no feature uses.
+/// Drops the fields of disabled features from a workload's pod template.
 pub(super) fn prepare_template(object: &mut Value, old: Option<&Value>) {
     const TEMPLATE: [&str; 2] = ["spec", "template"];
     if let Some(template) = super::values::get_mut(object, &TEMPLATE) {
@@ -109,7 +109,7 @@ pub(super) fn prepare_template(object: &mut Value, old: Option<&Value>) {
     }
 }
 
-/// Numbers in a status that must not be negative.
+/// Checks that the given counts in a workload's status are not negative.
 pub(super) fn counts(object: &Value, fields: &[&str], errors: &mut Errors) {
     let status = object.field(&["status"]).unwrap_or(&Value::Null);
     for field in fields {
@@ -117,7 +117,8 @@ pub(super) fn counts(object: &Value, fields: &[&str], errors: &mut Errors) {
     }
 }
 
-/// Numbers in a status that are parts of its `replicas`. `ready` is how upstream names the field of ready pods.
+/// Checks that the given counts in a workload's status do not exceed its `replicas`. `ready` is upstream's name for the field of ready
+/// pods.
 pub(super) fn parts(object: &Value, fields: &[&str], ready: &str, errors: &mut Errors) {
     let path = FieldPath::root("status");
     let count = |field: &str| object.number(&["status", field]).unwrap_or_default();
@@ -137,7 +138,7 @@ pub(super) fn parts(object: &Value, fields: &[&str], ready: &str, errors: &mut E
     at_most("availableReplicas", count("readyReplicas"), ready);
 }
 
-/// The count of hash collisions never falls, or a name would be used twice.
+/// Checks that `collisionCount` does not decrease, which would reuse a name.
 pub(super) fn collisions(object: &Value, old: &Value, errors: &mut Errors) {
     let count = |object: &Value| object.number(&["status", "collisionCount"]);
     if let Some(before) = count(old)
@@ -149,7 +150,7 @@ pub(super) fn collisions(object: &Value, old: &Value, errors: &mut Errors) {
     }
 }
 
-/// What is said about a workload whose pods get names from its own.
+/// Returns the warnings for a workload whose pods are named after it.
 pub(super) fn warnings(object: &Value, old: Option<&Value>) -> Vec<String> {
     let mut warnings = Vec::new();
     if old.is_none() {
@@ -159,7 +160,7 @@ pub(super) fn warnings(object: &Value, old: Option<&Value>) -> Vec<String> {
     warnings
 }
 
-/// What is said about the template, whenever something but the status has changed.
+/// Returns the warnings for a workload's pod template, if anything but the status has changed.
 pub(super) fn template_warnings(object: &Value, old: Option<&Value>) -> Vec<String> {
     let template = object.field(&["spec", "template"]);
     match template.filter(|_| old.is_none_or(|old| old.generation() != object.generation())) {
@@ -168,7 +169,7 @@ pub(super) fn template_warnings(object: &Value, old: Option<&Value>) -> Vec<Stri
     }
 }
 
-/// Names with dots are allowed, but pods are reached by theirs.
+/// Returns a warning for a workload name with dots. It is allowed, but is used in the host names of the pods.
 pub(super) fn name_warning(name: &str) -> Option<String> {
     let errors = dns_label_errors(name);
     (!errors.is_empty()).then(|| {
@@ -187,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_no_more_than_the_whole() {
+    fn status_counts_may_not_exceed_the_total_replicas() {
         let errors_of = |status: Value, old: Value| -> Vec<String> {
             let (object, old) = (json!({"status": status}), json!({"status": old}));
             let mut errors = Errors::new();
@@ -215,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn names_with_dots_are_warned_of() {
+    fn workload_names_with_dots_cause_a_warning() {
         assert_eq!(name_warning("a-b"), None);
         let warning = name_warning("a.b").expect("a dot");
         assert!(warning.ends_with("is recommended: [must not contain dots]"));

@@ -1,4 +1,4 @@
-//! Responses by the digest of their request. Equal requests that overlap share one call; a failure is not kept.
+//! A cache of responses, keyed by the digest of their request. Concurrent equal requests share one call, and a failure is not cached.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/authentication/token/cache`.
 
@@ -14,7 +14,7 @@ use crate::CallError;
 
 const ENTRIES_LIMIT: usize = 8192;
 
-/// A call: its outcome, when that came, and its time to live.
+/// A shared call that yields the response, the time when it arrived, and its time to live.
 type Entry<T> = Shared<BoxFuture<'static, Result<(T, Instant, Duration), CallError>>>;
 
 pub struct ResponseCache<T>(Mutex<HashMap<Vec<u8>, Entry<T>>>);
@@ -26,8 +26,8 @@ impl<T> Default for ResponseCache<T> {
 }
 
 impl<T: Clone + Send + Sync + 'static> ResponseCache<T> {
-    /// The response to `request`. On a miss `call` gives it, with its time to live. It runs to its end even if the caller
-    /// leaves, so it needs a timeout of its own.
+    /// Returns the response to `request`. On a cache miss, `call` provides it with its time to live. `call` runs to completion even if the
+    /// caller is cancelled, so it needs its own timeout.
     pub async fn get(
         &self,
         request: &str,
@@ -74,7 +74,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
 
     #[tokio::test]
-    async fn only_live_responses_are_reused() {
+    async fn only_unexpired_responses_are_reused() {
         let cache = ResponseCache::default();
         let get = |outcome| cache.get("a", std::future::ready(outcome));
         assert_eq!(get(Err(CallError::Timeout)).await, Err(CallError::Timeout));

@@ -65,7 +65,7 @@ pub(crate) fn builder(tls: ClientConfig, proxy: Option<Proxy>) -> ClientBuilder 
         .proxy(proxy.unwrap_or(by_variables))
 }
 
-/// The body of a successful response.
+/// Sends a request and returns the body of a successful response.
 pub(crate) async fn send(request: RequestBuilder) -> Result<Vec<u8>, CallError> {
     send_with_limit(request, RESPONSE_BYTES_LIMIT).await
 }
@@ -96,7 +96,7 @@ pub(crate) async fn send_with_limit(
 pub struct HttpsClient(Client);
 
 impl HttpsClient {
-    /// An empty bundle means the system's CAs.
+    /// Creates a client that trusts the CAs in `ca_bundle`, or the system's CAs if it is empty.
     pub fn new(ca_bundle: &str) -> Result<Self, CallError> {
         let tls = client_tls(Trust::Bundle(ca_bundle.as_bytes()), None);
         let tls = tls.map_err(|error| CallError::Connect(error.to_string()))?;

@@ -17,7 +17,7 @@ use serde::Deserialize;
 use crate::client::{CallError, builder, send_with_limit};
 use crate::kubeconfig::identity;
 
-/// An extender without a cache of nodes returns whole Nodes.
+/// The maximum size of an extender's response. It is large because an extender without a node cache returns whole Nodes.
 const RESPONSE_BYTES_LIMIT: usize = 64 << 20;
 
 /// `tlsConfig` of an extender.
@@ -41,7 +41,7 @@ pub struct ExtenderClient {
     url_prefix: String,
 }
 
-/// The data if there is any, else the content of the file.
+/// Returns the PEM from `data` if it is set, and otherwise the content of `file`.
 fn pem(name: &str, data: &str, file: &Path) -> Result<Vec<u8>, ConfigError> {
     if data.is_empty() && !file.as_os_str().is_empty() {
         let text = read(file).map_err(|error| error.below(format!("tlsConfig.{name}File")))?;
@@ -52,10 +52,11 @@ fn pem(name: &str, data: &str, file: &Path) -> Result<Vec<u8>, ConfigError> {
 }
 
 impl ExtenderClient {
-    /// As upstream, `enable_https` without a CA accepts any server certificate.
+    /// Creates the client of an extender. As upstream, `enable_https` without a CA accepts any server certificate.
     ///
     /// # Errors
-    /// The field of the extender that cannot be used.
+    ///
+    /// Fails with the name of the extender's field that cannot be used.
     pub fn new(
         url_prefix: &str,
         enable_https: bool,
@@ -103,10 +104,11 @@ impl ExtenderClient {
         })
     }
 
-    /// The body of the response to a POST of `URL_PREFIX/VERB`.
+    /// Posts JSON to `URL_PREFIX/VERB` and returns the body of the response.
     ///
     /// # Errors
-    /// Why there is no successful response.
+    ///
+    /// Fails if the request fails or the response is not a success.
     pub async fn post(&self, verb: &str, json: Vec<u8>) -> Result<Vec<u8>, CallError> {
         let request = self.client.post(format!("{}/{verb}", self.url_prefix));
         let request = request.header(CONTENT_TYPE, "application/json").body(json);

@@ -1,4 +1,4 @@
-//! What a webhook's kubeconfig says: the server, whom to trust, and the credentials.
+//! Parses a webhook's kubeconfig: the server, the trusted CAs, and the credentials.
 //!
 //! Upstream: `staging/src/k8s.io/client-go/tools/clientcmd`.
 
@@ -27,7 +27,7 @@ struct Cluster {
     certificate_authority_data: String,
     insecure_skip_tls_verify: bool,
     proxy_url: Option<String>,
-    /// Compression is never asked for.
+    /// Accepted but ignored, because the client never asks for compression.
     #[serde(rename = "disable-compression")]
     _disable_compression: bool,
     #[serde(rename = "extensions")]
@@ -134,7 +134,7 @@ impl User {
     }
 }
 
-/// A client certificate and its key, each in PEM with the name of its field.
+/// Builds a client identity from a PEM certificate chain and key, each given with the name of its field for errors.
 pub(crate) fn identity(
     (certificate_field, chain): (&str, &[u8]),
     (key_field, key): (&str, &[u8]),
@@ -153,7 +153,7 @@ pub(crate) fn identity(
     ))))
 }
 
-/// The context, cluster or user of a name; without a name, the only one.
+/// Returns the kubeconfig's context, cluster or user called `name`, or the only one if no name is given.
 fn entry<T: DeserializeOwned>(
     document: &Value,
     what: &str,
@@ -173,7 +173,7 @@ fn entry<T: DeserializeOwned>(
     decode(fields.unwrap_or_else(|| json!({}))).map_err(|error| error.below(what))
 }
 
-/// What a field holds in base64, or the file that it names; empty if neither is set.
+/// Returns the PEM from a field's base64 data, or else from the file that it names. It is empty if neither is set.
 fn pem(field: &str, data: &str, named: &Path, file: &Path) -> Result<Vec<u8>, ConfigError> {
     if !data.is_empty() || named.as_os_str().is_empty() {
         let decoded = STANDARD.decode(data.split_whitespace().collect::<String>());

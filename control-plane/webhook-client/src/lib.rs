@@ -1,7 +1,7 @@
-//! webhook-client: calls to servers that a master's own configuration names: webhooks by a kubeconfig, OIDC issuers, and
+//! webhook-client: calls to the servers that a master's own configuration names: webhooks given by a kubeconfig, OIDC issuers, and
 //! scheduler extenders.
 //!
-//! It knows no kind of review. Webhooks that API objects name are called by `admission`, through the dialer.
+//! It is independent of the kind of review. Webhooks that API objects name are called by `admission`, through the dialer.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/util/webhook`.
 

@@ -1,4 +1,4 @@
-//! The server of a kubeconfig: calls with retries, and the outcome of the last one for health checks.
+//! A client of the webhook that a kubeconfig names. It retries calls, and keeps the outcome of the last one for health checks.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -19,12 +19,12 @@ use crate::kubeconfig::Connection;
 const IN_FLIGHT_LIMIT: usize = 512;
 const RETRIES: usize = 4;
 const FIRST_BACKOFF: Duration = Duration::from_millis(500);
-/// The kubeconfig is read again after this long, for renewed certificates and tokens.
+/// The interval at which the kubeconfig is read again, to pick up renewed certificates and tokens.
 const RELOAD_AFTER: Duration = Duration::from_secs(60);
-/// A failure that no other call has followed is reported for this long.
+/// How long a failure is reported if no other call follows it.
 const FAILURE_TTL: Duration = Duration::from_secs(60);
 
-/// Cheap to clone. `Display` gives the server's URL without credentials.
+/// A client of a webhook that a kubeconfig configures. Cheap to clone. `Display` gives the server's URL without credentials.
 #[derive(Clone)]
 pub struct Webhook {
     shared: Arc<Shared>,
@@ -53,7 +53,7 @@ impl Webhook {
         })
     }
 
-    /// With another wait before the first retry.
+    /// Sets the delay before the first retry.
     pub fn with_backoff(self, backoff: Duration) -> Self {
         Self { backoff, ..self }
     }

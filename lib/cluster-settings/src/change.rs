@@ -1,4 +1,4 @@
-//! What a master's flags make of a new cluster, and what they change in an existing one.
+//! Derives the settings of a new cluster from a master's flags, and applies changed flags to an existing cluster.
 
 use std::net::IpAddr;
 
@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use crate::values::{cidrs, dns};
 use crate::{ClusterSettings, Invalid, Values, joined, nth, refuse};
 
-/// Each with its default for IPv4 and for IPv6, which are k3s'.
+/// The flags of the cluster's address ranges, each with its defaults for IPv4 and IPv6, which are those of k3s.
 const RANGES: [(&str, [&str; 2]); 2] = [
     ("cluster-cidr", ["10.42.0.0/16", "fd00:42::/56"]),
     ("service-cidr", ["10.43.0.0/16", "fd00:43::/112"]),
@@ -26,7 +26,7 @@ const CHANGEABLE: [&str; 8] = [
 ];
 
 impl ClusterSettings {
-    /// Those of a new cluster. If the flags name no range, `is_ipv6` chooses the family.
+    /// Builds the settings of a new cluster from `flags`. If they name no address range, `is_ipv6` chooses the IP family.
     pub fn new(flags: &Values, is_ipv6: bool) -> Result<Self, Invalid> {
         let mut values = flags.clone();
         let domain = values.entry("cluster-domain".into());
@@ -36,15 +36,15 @@ impl ClusterSettings {
         Ok(settings)
     }
 
-    /// Those of `flags` that a master must remember, to tell at its next start which of them were changed.
+    /// Returns the changeable flags among `flags`. A master stores them, to tell at its next start which were changed.
     pub fn changeable(flags: &Values) -> Values {
         let mut flags = flags.clone();
         flags.retain(|flag, _| CHANGEABLE.contains(&flag.as_str()));
         flags
     }
 
-    /// These settings after the start of a master with `flags`, whose previous start had `before`. A changeable flag counts
-    /// only if it was added, changed or removed since, so masters with different flags do not undo each other's at every reboot.
+    /// Returns these settings after a master starts with `flags`, whose previous start had `before`. A changeable flag applies only if it
+    /// was added, changed or removed since, so that masters with different flags do not undo each other's settings at every reboot.
     pub fn with_flags(&self, flags: &Values, before: &Values) -> Result<Self, Invalid> {
         let mut values = Values::from(self.clone());
         for flag in CHANGEABLE {
@@ -88,12 +88,12 @@ impl ClusterSettings {
         Ok(settings)
     }
 
-    /// For each family, whether it is IPv6.
+    /// Returns for each of the cluster's IP families whether it is IPv6.
     pub(crate) fn families(&self) -> Vec<bool> {
         families(&self.service_cidrs)
     }
 
-    /// Gives every family what it lacks of ranges and DNS address. What a flag names is not added to.
+    /// Fills in the default address ranges and DNS address for every IP family that lacks them. Lists that a flag sets are not extended.
     fn completed(mut values: Values, flags: &Values, default: Vec<bool>) -> Result<Self, Invalid> {
         let mut named = Vec::new();
         for (flag, _) in RANGES.iter().filter(|row| values.contains_key(row.0)) {
@@ -116,7 +116,7 @@ pub(crate) fn families(cidrs: &[IpNet]) -> Vec<bool> {
     addresses.map(|address| IpAddr::is_ipv6(&address)).collect()
 }
 
-/// Appends to a list those of `defaults` that it is too short for.
+/// Pads the list in the setting `flag` with the entries of `defaults` beyond its length.
 fn fill(values: &mut Values, flag: &str, defaults: impl Iterator<Item = String>) {
     let held = values
         .get(flag)
@@ -127,7 +127,8 @@ fn fill(values: &mut Values, flag: &str, defaults: impl Iterator<Item = String>)
     values.insert(flag.into(), joined(items));
 }
 
-/// The longer list, if it begins with the other: a family can be added, and a master may still name only the first.
+/// Returns the longer of two lists, provided that it begins with the shorter. An IP family can thus be added, while another master may
+/// still name only the first.
 fn extended<T: PartialEq + std::fmt::Display>(
     flag: &'static str,
     held: &[T],

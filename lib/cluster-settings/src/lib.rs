@@ -16,13 +16,14 @@ use std::ops::RangeInclusive;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-/// Settings as text, by the names of their flags. Lists are joined by commas. What 0.2 lacks is left out while it has its default.
+/// The cluster's settings as text, keyed by flag name. Lists are joined by commas. A setting that version 0.2 lacks is omitted while it has
+/// its default.
 pub type Values = BTreeMap<String, String>;
 
 /// The flag of [`ClusterSettings::cron_time_zone`].
 pub const CRON_TIME_ZONE: &str = "cronjob-time-zone";
 
-/// A setting that is refused.
+/// The error for an invalid setting.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("--{flag}: {why}")]
 pub struct Invalid {
@@ -62,7 +63,7 @@ pub struct ClusterSettings {
     pub service_lb: bool,
     pub node_ports: RangeInclusive<u16>,
     pub load_balancer_pool: Vec<RangeInclusive<IpAddr>>,
-    /// The address that moves between the masters.
+    /// The virtual IP of the API, which moves between the masters.
     pub api_vip: Option<IpAddr>,
     /// The IANA name of the time zone of CronJobs without `spec.timeZone`.
     pub cron_time_zone: String,
@@ -80,7 +81,7 @@ impl ClusterSettings {
     }
 }
 
-/// A range's address with that number, wherever it falls.
+/// Returns the address at offset `number` from the start of a range, even if it is outside the range.
 fn nth(cidr: IpNet, number: u8) -> IpAddr {
     match cidr.network() {
         IpAddr::V4(first) => IpAddr::V4(first.to_bits().saturating_add(number.into()).into()),
@@ -88,7 +89,7 @@ fn nth(cidr: IpNet, number: u8) -> IpAddr {
     }
 }
 
-/// A list as flags and [`Values`] have it.
+/// Joins a list with commas, as flags and [`Values`] write it.
 pub fn joined<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     let texts: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
     texts.join(",")

@@ -1,4 +1,4 @@
-//! Which settings go together.
+//! Validates that the cluster's settings are consistent with each other.
 //!
 //! Upstream: `cmd/kube-apiserver/app/options`.
 
@@ -48,7 +48,7 @@ impl ClusterSettings {
         }
     }
 
-    /// Each with its flag and its text.
+    /// Returns the cluster's address ranges, each with its flag and its text.
     fn ranges(&self) -> impl Iterator<Item = (&'static str, String, Range)> {
         let of = |flag| move |cidr: &IpNet| (flag, cidr.to_string(), range(cidr));
         let pods = self.cluster_cidrs.iter().map(of("cluster-cidr"));

@@ -1,4 +1,4 @@
-//! Tables of flags, with what they make or why they are refused.
+//! Table-driven tests of flags, with the settings that they produce or the reason why they are rejected.
 
 use super::*;
 
@@ -14,13 +14,13 @@ fn new(flags: &str) -> Result<ClusterSettings, Invalid> {
 }
 
 #[test]
-fn a_default_cluster_is_stored_as_0_2_stores_it() {
+fn default_settings_are_stored_as_version_0_2_stores_them() {
     let stored = "cluster-cidr=10.42.0.0/16 service-cidr=10.43.0.0/16 cluster-dns=10.43.0.10 cluster-domain=cluster.local";
     assert_eq!(Values::from(new("").unwrap()), values(stored));
 }
 
 #[test]
-fn defaults_follow_the_families_and_all_survives_being_stored() {
+fn defaults_follow_the_ip_families_and_settings_round_trip_through_storage() {
     #[rustfmt::skip]
     let cases = [
         ("service-cidr=10.96.0.7/12", "10.42.0.0/16 10.96.0.0/12 10.96.0.10"),
@@ -43,7 +43,7 @@ fn defaults_follow_the_families_and_all_survives_being_stored() {
 }
 
 #[test]
-fn wrong_settings_are_refused_by_their_flag() {
+fn invalid_settings_are_rejected_with_the_name_of_their_flag() {
     #[rustfmt::skip]
     let cases = [
         ("cluster-cidr=10.42.0.0", "--cluster-cidr: \"10.42.0.0\" is not a CIDR"),
@@ -84,7 +84,7 @@ fn wrong_settings_are_refused_by_their_flag() {
 }
 
 #[test]
-fn a_start_changes_what_its_flags_changed() {
+fn restart_applies_only_the_flags_that_changed_since_the_last_start() {
     let (vxlan, routes) = ("network-backend=vxlan", "network-backend=routes");
     let gains = &format!("{BOTH} node-cidr-mask-size-ipv6=80");
     #[rustfmt::skip]
@@ -111,7 +111,7 @@ fn a_start_changes_what_its_flags_changed() {
 }
 
 #[test]
-fn what_0_2_accepted_still_starts() {
+fn settings_that_version_0_2_accepted_are_still_accepted() {
     let stored = "cluster-cidr=10.0.0.1/8 service-cidr=10.43.0.0/16 cluster-dns=10.43.0.10 cluster-domain=cluster.local";
     let cluster = ClusterSettings::try_from(values(stored)).unwrap();
     let after = cluster.with_flags(&values(stored), &Values::new());

@@ -1,4 +1,4 @@
-//! Settings from text and as text.
+//! Parses the cluster's settings from text and formats them as text.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -78,7 +78,7 @@ pub(crate) fn dns(values: &Values) -> Result<Vec<IpAddr>, Invalid> {
     list(values, "cluster-dns", "an IP address", |a| a.parse().ok())
 }
 
-/// `FIRST-LAST`, or `FIRST+COUNT` as kube-apiserver takes it.
+/// Parses a port range: `FIRST-LAST`, or `FIRST+COUNT` as kube-apiserver accepts it.
 fn ports(text: &str) -> Option<RangeInclusive<u16>> {
     let (first, second) = text.split_once(['-', '+'])?;
     let (first, second): (u16, u16) = (first.parse().ok()?, second.parse().ok()?);
@@ -92,7 +92,7 @@ fn ports(text: &str) -> Option<RangeInclusive<u16>> {
     (first <= last).then_some(first..=last)
 }
 
-/// All addresses of a CIDR, `FIRST-LAST`, or one address.
+/// Parses an address range: a CIDR, `FIRST-LAST`, or a single address.
 fn addresses(text: &str) -> Option<RangeInclusive<IpAddr>> {
     if let Ok(cidr) = text.parse::<IpNet>() {
         return Some(cidr.network()..=cidr.broadcast());

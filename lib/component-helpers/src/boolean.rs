@@ -2,7 +2,7 @@
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/runtime/conversion.go`.
 
-/// A flag or an annotation, as Go's `strconv.ParseBool` reads it.
+/// Parses the boolean in a flag or an annotation, as Go's `strconv.ParseBool` does.
 pub fn parse_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
@@ -11,7 +11,7 @@ pub fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// The value of a query parameter. Everything is true, also the empty text, except `0` and `false` in any case.
+/// Parses the boolean in a query parameter. Every value is true, including the empty one, except `0` and `false` in any case.
 pub fn query_bool(text: &str) -> bool {
     text != "0" && !text.eq_ignore_ascii_case("false")
 }
@@ -21,7 +21,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queries_and_flags_differ_as_upstream() {
+    fn query_and_flag_booleans_are_parsed_differently_as_upstream() {
         for (text, in_query, in_flag) in [
             ("True", true, Some(true)),
             ("", true, None),

@@ -1,8 +1,8 @@
-//! Cron schedules, for CronJobs' validation, their controller and scheduled snapshots alike. Follows `robfig/cron`, which
-//! upstream uses, with its error texts. Time zones are looked up by name; no clock is read.
+//! Cron schedules, shared by CronJobs' validation, their controller and scheduled snapshots. It follows `robfig/cron`, which upstream uses,
+//! including its error texts. Time zones are looked up by name, and no clock is read.
 //!
-//! Day of month and day of week are alternatives when both are restricted. A time that a clock change skips does not come,
-//! and one that it repeats comes twice.
+//! If both day of month and day of week are restricted, either may match. A time that a clock change skips never occurs, and a time that it
+//! repeats occurs twice.
 //!
 //! Upstream: `vendor/github.com/robfig/cron/v3`.
 
@@ -14,10 +14,10 @@ use jiff::{SignedDuration, Timestamp};
 
 pub use parse::{ScheduleError, is_time_zone};
 
-/// A schedule that has no time within this many years has none at all.
+/// The number of years searched for a schedule's next time. A schedule without a time in that span has none at all.
 const HORIZON_YEARS: i16 = 5;
 
-/// Allowed values as bits, and whether the field was a star.
+/// One field of a cron schedule: its allowed values as a bit set, and whether it was `*`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Field {
     bits: u64,
@@ -42,7 +42,7 @@ struct Fields {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Rule {
     Fields(Fields),
-    /// Whole seconds, at least one.
+    /// A fixed interval (`@every`), in whole seconds and at least one.
     Every(SignedDuration),
 }
 
@@ -54,11 +54,12 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// Reads five fields of cron, `@daily` and its like, or `@every 1h`. `zone` counts unless the text begins with `TZ=NAME`
-    /// or `CRON_TZ=NAME`.
+    /// Parses five cron fields, a descriptor such as `@daily`, or `@every 1h`. `zone` applies unless the text begins with `TZ=NAME` or
+    /// `CRON_TZ=NAME`.
     ///
     /// # Errors
-    /// For anything else.
+    ///
+    /// Fails if the text is none of these.
     pub fn parse(text: &str, zone: TimeZone) -> Result<Self, ScheduleError> {
         if text.is_empty() {
             return Err(ScheduleError::Empty);
@@ -98,7 +99,7 @@ impl Schedule {
 }
 
 impl Fields {
-    /// Zero if the time is one of the schedule; otherwise minutes in which none can come.
+    /// Returns zero if the time matches the schedule, and otherwise a number of minutes in which no match can occur.
     fn minutes_to_skip(&self, local: DateTime) -> i32 {
         let rest_of_hour = 60 - i32::from(local.minute());
         if !self.allows_date(local) {

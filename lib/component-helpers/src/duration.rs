@@ -16,10 +16,10 @@ const UNITS: [(&str, i128); 8] = [
     ("h", 3_600_000_000_000),
 ];
 const SECOND: u128 = 1_000_000_000;
-/// Further digits of a fraction are less than a nanosecond in every unit.
+/// The number of fraction digits that are read. Further digits are less than a nanosecond in every unit.
 const FRACTION_DIGITS: usize = 18;
 
-/// Why a text is no duration.
+/// The reason why a text is not a valid duration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DurationError {
     #[error("time: invalid duration {}", go_quote(.0))]
@@ -30,10 +30,11 @@ pub enum DurationError {
     UnknownUnit { unit: String, text: String },
 }
 
-/// Reads `1h30m`, `-1.5s` or `0`, up to about 292 years.
+/// Parses a Go duration such as `1h30m`, `-1.5s` or `0`, up to about 292 years.
 ///
 /// # Errors
-/// For anything else.
+///
+/// Fails if the text is not such a duration.
 pub fn parse_duration(text: &str) -> Result<SignedDuration, DurationError> {
     let invalid = || DurationError::Invalid(text.into());
     let sign = if text.starts_with('-') { -1 } else { 1 };
@@ -66,10 +67,11 @@ pub fn parse_duration(text: &str) -> Result<SignedDuration, DurationError> {
     Ok(SignedDuration::from_nanos(total))
 }
 
-/// Reads Go's durations, and those that begin with whole days: `7d`, `1d12h`. It is for Xebec's own settings, not for upstream's.
+/// Parses a Go duration that may begin with whole days: `7d`, `1d12h`. It is for Xebec's own settings, not for upstream's.
 ///
 /// # Errors
-/// For anything else.
+///
+/// Fails if the text is not such a duration.
 pub fn parse_duration_with_days(text: &str) -> Result<SignedDuration, DurationError> {
     let (days, rest) = digits(text);
     let hours = days.parse::<u32>().ok().map(|days| u64::from(days) * 24);
@@ -80,7 +82,7 @@ pub fn parse_duration_with_days(text: &str) -> Result<SignedDuration, DurationEr
     }
 }
 
-/// `metav1.Duration`, as Go writes it: `1m15.5s`, `250ms`, `0s`.
+/// Formats a `metav1.Duration` as Go writes it: `1m15.5s`, `250ms`, `0s`.
 pub fn format_duration(duration: SignedDuration) -> String {
     const SMALL: [(u128, &str); 3] = [(1_000_000, "ms"), (1000, "µs"), (1, "ns")];
     let nanos = duration.as_nanos().unsigned_abs();
@@ -128,7 +130,7 @@ pub fn parse_strfmt_duration(text: &str) -> Option<SignedDuration> {
     total.map(SignedDuration::from_nanos)
 }
 
-/// Nanoseconds in a unit that is one of the abbreviations, or begins with the word.
+/// Returns the nanoseconds in a unit that is a known abbreviation, or begins with a unit's full name.
 fn strfmt_scale(unit: &str) -> Option<i64> {
     const HOUR: i64 = 3_600_000_000_000;
     const NAMES: [(&[&str], &str, i64); 8] = [
@@ -167,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_read_or_refused_as_go_does() {
+    fn durations_are_parsed_or_rejected_as_go_does() {
         for (text, expect) in [
             ("0", "0s"),
             ("1.5h", "1h30m0s"),
@@ -185,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_gos() {
+    fn durations_are_formatted_as_go_does() {
         for (nanos, expected) in [
             (0, "0s"),
             (7, "7ns"),
@@ -224,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn the_duration_format_takes_words() {
+    fn openapi_duration_format_accepts_units_as_words() {
         for (text, seconds) in [
             ("1.5h", Some(5400)),
             ("1 Hour", Some(3600)),

@@ -1,7 +1,8 @@
-//! component-helpers: rules that the control plane and the node must apply alike, as pure functions.
+//! component-helpers: rules that the control plane and the node must apply identically, as pure functions.
 //!
-//! Quantities, Go's durations, cron schedules, the operators of selectors, a pod's requests, limits and QoS class. The API
-//! server's crates wait for this one to compile, so it does not depend on `k8s-openapi`: `corev1-helpers` has what needs those types.
+//! It has quantities, Go's durations, cron schedules, the operators of selectors, and a pod's requests, limits and QoS class. The API
+//! server's crates wait for this one to compile, so it does not depend on `k8s-openapi`. The helpers that need those types are in
+//! `corev1-helpers`.
 //!
 //! Upstream: `staging/src/k8s.io/component-helpers`.
 

@@ -1,15 +1,15 @@
-//! A cache that forgets what was least recently used, half of it at a time.
+//! A cache that evicts its least recently used entries, half of the cache at a time.
 
 use std::hash::Hash;
 
 use foldhash::HashMap;
 
-/// Values with weights, in two generations.
+/// An approximate LRU cache of weighted values, kept in a young and an old generation.
 pub struct Lru<K, V> {
     young: HashMap<K, (V, usize)>,
     old: HashMap<K, (V, usize)>,
     young_weight: usize,
-    /// What one generation may weigh.
+    /// The maximum total weight of one generation.
     pub limit: usize,
 }
 
@@ -46,7 +46,7 @@ impl<K: Copy + Eq + Hash, V> Lru<K, V> {
         Some(value)
     }
 
-    /// Forgets what was not used since the last time.
+    /// Evicts the entries that were not used since the last call, and starts a new generation.
     pub fn age(&mut self) {
         self.old = std::mem::take(&mut self.young);
         self.young_weight = 0;
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_used_stays_and_the_rest_is_bounded() {
+    fn cache_keeps_recently_used_entries_and_stays_bounded() {
         let mut cache = Lru::new(10);
         for key in 0..1000 {
             cache.insert(key, (), 1);

@@ -17,7 +17,7 @@ pub enum Operator {
 }
 
 impl Operator {
-    /// By its name in a `LabelSelectorRequirement`.
+    /// Parses an operator by its name in a `LabelSelectorRequirement`.
     pub fn of_label_selector(name: &str) -> Option<Self> {
         match name {
             "In" => Some(Self::In),
@@ -28,7 +28,7 @@ impl Operator {
         }
     }
 
-    /// By its name in a `NodeSelectorRequirement`.
+    /// Parses an operator by its name in a `NodeSelectorRequirement`.
     pub fn of_node_selector(name: &str) -> Option<Self> {
         match name {
             "Gt" => Some(Self::GreaterThan),

@@ -1,4 +1,4 @@
-//! A pod's quality of service class, by which a node decides whom to take memory from first.
+//! A pod's quality of service class, by which a node decides which pods to reclaim memory from first.
 //!
 //! Upstream: `pkg/apis/core/v1/helper/qos`.
 
@@ -8,7 +8,7 @@ use crate::resource::{Field, PodView, ResourceList};
 /// The resources that decide the class.
 const QOS_RESOURCES: [&str; 2] = ["cpu", "memory"];
 
-/// `status.qosClass`.
+/// A pod's quality of service class (`status.qosClass`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QosClass {
     Guaranteed,
@@ -17,7 +17,7 @@ pub enum QosClass {
 }
 
 impl QosClass {
-    /// Its name in the API.
+    /// Returns the class's name in the API.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Guaranteed => "Guaranteed",
@@ -37,7 +37,8 @@ pub fn pod_qos(pod: &impl PodView) -> QosClass {
     }
 }
 
-/// By the pod-level resources, else by those of the containers: a pod is Guaranteed if it requests all that it may use.
+/// Computes a pod's QoS class from its pod-level resources, or else from those of its containers. A pod is Guaranteed if its requests equal
+/// its limits.
 pub fn compute_pod_qos(pod: &impl PodView) -> QosClass {
     let (requests, _) = sums(pod, Field::Requests);
     let (limits, all_limited) = sums(pod, Field::Limits);
@@ -50,7 +51,7 @@ pub fn compute_pod_qos(pod: &impl PodView) -> QosClass {
     }
 }
 
-/// The sums of the positive amounts, and whether none was missing.
+/// Sums a pod's positive CPU and memory requests or limits, and returns also whether none of them was missing.
 fn sums(pod: &impl PodView, field: Field) -> ([Quantity; 2], bool) {
     let (mut sums, mut complete) = ([Quantity::ZERO; 2], true);
     let mut count = |list: ResourceList| {
@@ -77,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_and_limits_decide() {
+    fn requests_and_limits_determine_the_qos_class() {
         let of = |resources: Value| {
             compute_pod_qos(&json!({"spec": {"containers": [{"resources": resources}]}})).as_str()
         };
@@ -90,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn the_status_counts_first_and_then_pod_level_resources_even_if_empty() {
+    fn qos_class_comes_from_the_status_then_from_pod_level_resources_even_if_empty() {
         let containers = json!([{"resources": {"requests": {"cpu": "1"}}}]);
         let mut pod = json!({"spec": {"resources": {}, "containers": containers}});
         assert_eq!(pod_qos(&pod), QosClass::BestEffort);

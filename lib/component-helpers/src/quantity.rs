@@ -1,7 +1,7 @@
-//! Quantities (`500m`, `128Mi`, `1e3`): parsing, comparison and the canonical text, as Kubernetes' resource model has them.
+//! Quantities (`500m`, `128Mi`, `1e3`): parsing, comparison and canonical formatting, as in Kubernetes' resource model.
 //!
-//! It is here because decoding canonicalises every quantity, and quota, limits and scheduling calculate with them.
-//! It knows nothing of resource names. Amounts that do not fit are held at the largest that does, so that no text makes work.
+//! Decoding canonicalises every quantity, and quota, limits and scheduling calculate with them. This module knows nothing of resource
+//! names. Amounts that are too large saturate at the maximum, so that no input is expensive to process.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/api/resource`.
 
@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::fmt;
 
-/// Why a text is no quantity; the texts are the API's own.
+/// The reason why a text is not a valid quantity. The messages are the API's own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QuantityError {
     #[error(
@@ -54,7 +54,7 @@ const DECIMAL: [(&str, i32); 10] = [
 ];
 const BINARY: [&str; 7] = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
 
-/// A quantity's text taken apart.
+/// The components of a quantity's text.
 struct Parts<'a> {
     negative: bool,
     /// Digits before the point without leading zeros.
@@ -111,7 +111,7 @@ impl Quantity {
         clamp(ceil_divide(self.nanos, 1_000_000))
     }
 
-    /// As a number that may have lost its last digits.
+    /// Returns the amount as a float, which may lose precision.
     pub fn approximate(self) -> f64 {
         self.nanos as f64 / NANO as f64
     }
@@ -120,7 +120,7 @@ impl Quantity {
         self.nanos == 0
     }
 
-    /// -1, 0 or 1.
+    /// Returns the sign of the amount: -1, 0 or 1.
     pub fn sign(self) -> i32 {
         self.nanos.signum() as i32
     }
@@ -129,7 +129,7 @@ impl Quantity {
         self.format
     }
 
-    /// Whether the amount written may be larger than the one held.
+    /// Returns whether the amount has saturated, so that the original may have been larger.
     fn is_saturated(self) -> bool {
         self.nanos.unsigned_abs() >= i128::MAX.unsigned_abs()
     }
@@ -138,7 +138,7 @@ impl Quantity {
 impl std::ops::Add for Quantity {
     type Output = Quantity;
 
-    /// The sum, in the format of the operand that is not zero, the left one before the right one.
+    /// Adds two quantities. The sum has the format of the left operand, or of the right one if the left is zero.
     fn add(self, other: Quantity) -> Quantity {
         Quantity {
             nanos: self.nanos.saturating_add(other.nanos),
@@ -187,7 +187,7 @@ impl Ord for Quantity {
 }
 
 impl fmt::Display for Quantity {
-    /// The canonical text: no fraction, the largest suffix that loses nothing.
+    /// Formats the quantity canonically: without a fraction, and with the largest suffix that loses no precision.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.nanos == 0 {
             return out.write_str("0");
@@ -327,7 +327,7 @@ fn decimal_nanos(parts: &Parts<'_>, exponent: i64) -> i128 {
     }
 }
 
-/// Billionths of an amount that counts two to the `power` (at most 60), rounded up, saturating.
+/// Converts an amount with a binary suffix, which multiplies by two to the `power` (at most 60), to billionths. It rounds up and saturates.
 fn binary_nanos(parts: &Parts<'_>, power: u32) -> i128 {
     let unit = NANO << power;
     let whole = parts.whole.bytes().fold(0i128, |all, digit| {
@@ -346,7 +346,7 @@ fn binary_nanos(parts: &Parts<'_>, power: u32) -> i128 {
         .saturating_add(carried + i128::from(!exact))
 }
 
-/// Division that rounds away from zero for positive and toward zero for negative numbers, as a ceiling does.
+/// Divides and rounds towards positive infinity.
 fn ceil_divide(value: i128, divisor: i128) -> i128 {
     value.div_euclid(divisor) + i128::from(value.rem_euclid(divisor) != 0)
 }
@@ -363,7 +363,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn canonical_texts() {
+    fn quantities_are_formatted_canonically() {
         let table = [
             ("0", "0"),
             ("00", "0"),
@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn values_round_up() {
+    fn integer_values_of_quantities_round_up() {
         let milli = |text| Quantity::parse(text).expect("valid").milli_value();
         assert_eq!(
             (milli("1.5"), milli("1u"), milli("-1500m")),
@@ -427,7 +427,7 @@ mod tests {
         assert_eq!(Quantity::parse("1Gi").expect("valid").value(), 1 << 30);
     }
 
-    /// The amount in billionths by whole numbers of any size: what every text means, held at the largest that fits.
+    /// A reference model that computes a quantity's billionths with arbitrary-precision integers, saturating at the maximum.
     fn model(digits: &str, point: usize, base: u32, exponent: i32) -> i128 {
         let number = BigUint::parse_bytes(digits.as_bytes(), 10).expect("digits");
         let power = |base: u32, exponent: u32| BigUint::from(base).pow(exponent);
@@ -442,7 +442,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn canonical_is_a_fixed_point_of_equal_value(number in 0u32.., point in 0usize..6, suffix in 0usize..17) {
+        fn canonical_form_keeps_the_value_and_is_idempotent(number in 0u32.., point in 0usize..6, suffix in 0usize..17) {
             let names = DECIMAL.iter().map(|(name, _)| *name).chain(BINARY);
             let suffix = names.clone().nth(suffix).expect("in range");
             let mut digits = number.to_string();
@@ -457,7 +457,7 @@ mod tests {
         }
 
         #[test]
-        fn amounts_are_those_of_whole_numbers_of_any_size(
+        fn parsed_amounts_agree_with_arbitrary_precision_arithmetic(
             digits in "[0-9]{1,60}", point in 0usize..60, suffix in 0usize..17, exponent in -60i32..60, written: bool,
             negative: bool,
         ) {
@@ -477,7 +477,7 @@ mod tests {
         }
 
         #[test]
-        fn never_panics(a in "[-+]?[0-9]{0,45}[.]?[0-9]{0,45}([eE][-+]?[0-9]{0,11}|[inumkKMGTPE]{0,3})", b in "[-+0-9.eEinumkKMGTP]{0,40}") {
+        fn parsing_a_quantity_never_panics(a in "[-+]?[0-9]{0,45}[.]?[0-9]{0,45}([eE][-+]?[0-9]{0,11}|[inumkKMGTPE]{0,3})", b in "[-+0-9.eEinumkKMGTP]{0,40}") {
             let read = |text| canonical_quantity(text).ok().and_then(|text| Quantity::parse(&text).ok());
             for x in [read(&a), read(&b)].into_iter().flatten() {
                 for y in [x, read(&b).unwrap_or(x), x - x - x - x] {

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quotes_as_go() {
+    fn strings_are_quoted_as_go_does() {
         for (input, expected) in [
             ("web", r#""web""#),
             ("a\"b\\c\n\0", r#""a\"b\\c\n\x00""#),

@@ -1,4 +1,4 @@
-//! A pod's requests and limits as a whole: what the scheduler, quota, validation and the node must add up alike.
+//! The total requests and limits of a pod, which the scheduler, quota, validation and the node must all compute identically.
 //!
 //! The rules read a pod through [`PodView`], so that neither JSON nor typed pods are converted.
 //!
@@ -16,7 +16,7 @@ pub use json::quantities;
 /// Quantities by the name of their resource.
 pub type ResourceList = BTreeMap<String, Quantity>;
 
-/// One of the two lists of `ResourceRequirements`.
+/// One of the two lists of `ResourceRequirements`: requests or limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Field {
     Requests,
@@ -24,7 +24,7 @@ pub enum Field {
 }
 
 impl Field {
-    /// Its name in the API.
+    /// Returns the field's name in the API.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Requests => "requests",
@@ -33,7 +33,7 @@ impl Field {
     }
 }
 
-/// When a container runs.
+/// The type of a container, which determines when it runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ContainerType {
     Regular,
@@ -43,7 +43,7 @@ pub enum ContainerType {
 }
 
 impl ContainerType {
-    /// Of an init container with this `restartPolicy`.
+    /// Returns the type of an init container with this `restartPolicy`.
     pub fn of_init(restart_policy: Option<&str>) -> Self {
         match restart_policy {
             Some("Always") => Self::Sidecar,
@@ -59,41 +59,41 @@ pub struct ContainerResources<'a> {
     pub list: ResourceList,
 }
 
-/// What the node reports of a container or a pod.
+/// The resources that the node reports in the status of a container or a pod.
 pub struct StatusResources {
-    /// The requests or limits in `resources`.
+    /// The requests or limits in the status's `resources`, which the node has actually applied.
     pub actuated: ResourceList,
-    /// `allocatedResources`.
+    /// The status's `allocatedResources`.
     pub allocated: ResourceList,
 }
 
-/// What the rules read of a pod.
+/// Read access to the parts of a pod that the resource calculations need.
 pub trait PodView {
     /// The regular containers, then the init containers in their order.
     fn containers(&self, field: Field) -> impl Iterator<Item = ContainerResources<'_>>;
-    /// From `spec.resources` (KEP-2837); none if that is not set.
+    /// Returns the pod-level requests or limits from `spec.resources` (KEP-2837), or `None` if that is not set.
     fn pod_level(&self, field: Field) -> Option<ResourceList>;
-    /// `spec.overhead`.
+    /// Returns the pod's `spec.overhead`.
     fn overhead(&self) -> ResourceList;
     /// The statuses of regular and init containers that have `resources`, by name.
     fn container_statuses(&self, field: Field) -> impl Iterator<Item = (&str, StatusResources)>;
-    /// From `status.resources`; none if that is not set.
+    /// Returns the pod-level resources from `status.resources`, or `None` if that is not set.
     fn pod_status(&self, field: Field) -> Option<StatusResources>;
     /// The reason of the first condition of this type.
     fn condition_reason(&self, kind: &str) -> Option<&str>;
-    /// `status.qosClass`.
+    /// Returns the pod's `status.qosClass`.
     fn qos_class(&self) -> Option<&str>;
 }
 
-/// What counts beside the pod's spec.
+/// The options for computing a pod's total requests or limits.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options<'a> {
-    /// While containers are resized, the larger of spec and status counts.
+    /// Whether a container that is being resized counts with the larger of its spec and its status.
     pub use_status_resources: bool,
-    /// The same for pod-level resources.
+    /// Whether pod-level resources that are being resized count with the larger of spec and status.
     pub use_pod_level_status: bool,
     pub exclude_overhead: bool,
-    /// What a container counts with for each of these resources that it does not name.
+    /// The default quantities for a container that does not specify these resources.
     pub non_missing: &'a [(&'a str, Quantity)],
 }
 
@@ -121,17 +121,17 @@ pub fn raise(max: &mut ResourceList, other: &ResourceList) {
     }
 }
 
-/// Upstream's `PodRequests`.
+/// Returns the pod's total requests, like upstream's `PodRequests`.
 pub fn pod_requests(pod: &impl PodView, options: Options<'_>) -> ResourceList {
     pod_total(pod, Field::Requests, options)
 }
 
-/// Upstream's `PodLimits`.
+/// Returns the pod's total limits, like upstream's `PodLimits`.
 pub fn pod_limits(pod: &impl PodView, options: Options<'_>) -> ResourceList {
     pod_total(pod, Field::Limits, options)
 }
 
-/// The pod's requests or limits: its pod-level resources, else those of its containers, and its overhead.
+/// Returns the pod's total requests or limits: its pod-level resources, or else those of its containers, plus its overhead.
 pub fn pod_total(pod: &impl PodView, field: Field, options: Options<'_>) -> ResourceList {
     let mut total = aggregate_containers(pod, field, options);
     if let Some(spec) = pod.pod_level(field) {
@@ -159,7 +159,8 @@ pub fn pod_total(pod: &impl PodView, field: Field, options: Options<'_>) -> Reso
     total
 }
 
-/// The most that the containers need at a time: all regular ones and sidecars, or an init container and the sidecars before it.
+/// Returns the peak that the containers need at one time: either all regular containers and sidecars, or one init container and the
+/// sidecars before it.
 pub fn aggregate_containers(
     pod: &impl PodView,
     field: Field,
@@ -213,7 +214,7 @@ fn is_resize_infeasible(pod: &impl PodView) -> bool {
     pod.condition_reason("PodResizePending") == Some("Infeasible")
 }
 
-/// During a resize, the larger of spec and status; a spec that is infeasible does not count.
+/// Returns the resources that count during a resize: the larger of spec and status, or only the status if the resize is infeasible.
 fn effective(
     field: Field,
     spec: &ResourceList,

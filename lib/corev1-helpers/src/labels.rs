@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use component_helpers::Operator;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
-/// `metadata.labels`.
+/// The labels of an object (`metadata.labels`).
 pub type Labels = BTreeMap<String, String>;
 
 /// Whether every label of `required` is among `labels`, with the same value.
@@ -16,7 +16,7 @@ pub fn has_labels(required: &Labels, labels: &Labels) -> bool {
     required.all(|(key, value)| labels.get(key) == Some(value))
 }
 
-/// No selector matches nothing; an empty one matches everything.
+/// Returns whether a selector matches the labels. `None` matches nothing, and an empty selector matches everything.
 pub fn selector_matches(selector: Option<&LabelSelector>, labels: &Labels) -> bool {
     let Some(selector) = selector else {
         return false;

@@ -1,4 +1,4 @@
-//! A typed pod, as the rules for requests, limits and QoS read it.
+//! Implements `PodView` for a typed pod, for the rules on requests, limits and QoS.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ pub struct TypedPod<'a> {
 }
 
 impl<'a> TypedPod<'a> {
-    /// The pod as it is.
+    /// Creates a view of the pod as it is, without defaulting.
     pub fn new(pod: &'a Pod) -> Self {
         Self {
             pod,
@@ -43,7 +43,7 @@ impl<'a> TypedPod<'a> {
         }
     }
 
-    /// With the requests that the API server fills in where there is only a limit.
+    /// Creates a view of the pod in which a missing request defaults to its limit, as the API server would set it.
     pub fn defaulted(pod: &'a Pod) -> Self {
         Self {
             pod,
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_typed_pod_counts_as_its_json_does() {
+    fn typed_pod_has_the_same_totals_as_its_json() {
         let resources =
             |cpu: &str| json!({"requests": {"cpu": cpu, "memory": "1Ki"}, "limits": {"cpu": "9"}});
         let status = |name: &str| {

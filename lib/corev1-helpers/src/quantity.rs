@@ -6,12 +6,12 @@ fn parse(quantity: &Quantity) -> component_helpers::Quantity {
     component_helpers::Quantity::parse(&quantity.0).unwrap_or(component_helpers::Quantity::ZERO)
 }
 
-/// Bytes or another whole unit, rounded up.
+/// Returns the quantity in bytes or another whole unit, rounded up.
 pub fn value(quantity: &Quantity) -> i64 {
     parse(quantity).value()
 }
 
-/// Thousandths, as CPU is counted, rounded up.
+/// Returns the quantity in thousandths, as CPU is counted, rounded up.
 pub fn milli(quantity: &Quantity) -> i64 {
     parse(quantity).milli_value()
 }
@@ -21,7 +21,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn units() {
+    fn quantities_convert_to_whole_units_and_thousandths() {
         let of = |text: &str| Quantity(text.into());
         assert_eq!([milli(&of("250m")), milli(&of("0.5"))], [250, 500]);
         for (text, expected) in [
@@ -38,7 +38,7 @@ mod tests {
     }
 
     #[test]
-    fn an_amount_that_overflows_is_the_largest_and_not_zero() {
+    fn overflowing_amount_saturates_instead_of_becoming_zero() {
         for text in ["8Ei", "100E", "1e40"] {
             let quantity = Quantity(text.into());
             assert_eq!(

@@ -1,7 +1,7 @@
 //! Decides which occurrences share an `Event` object, and when that is written. Pure.
 //!
-//! Equal occurrences raise one count. From the tenth different message of one reason about one object, all are counted in one
-//! combined event. Where upstream's spam filter drops occurrences, these are counted too, and written less often.
+//! Identical occurrences increment one event's count. From the tenth different message with the same reason and object, all are counted in
+//! one combined event. Occurrences that upstream's spam filter would drop are counted too, but written less often.
 //!
 //! Upstream: `staging/src/k8s.io/client-go/tools/record/events_cache.go`.
 
@@ -14,18 +14,18 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use crate::Occurrence;
 
-/// Events that may wait to be written.
+/// The maximum number of events that wait to be written.
 const PENDING_LIMIT: usize = 20_000;
-/// Series that are remembered at least, and groups of similar ones.
+/// The number of written series, and of groups of similar series, that are remembered at least.
 const REMEMBERED_LIMIT: usize = 8192;
-/// After so long without an occurrence, the next is a new event.
+/// The time without an occurrence after which the next one starts a new event.
 const WINDOW: SignedDuration = SignedDuration::from_mins(10);
-/// Different messages that get events of their own.
+/// The number of different messages with the same reason and object that get their own events, before they are combined.
 const MESSAGES_LIMIT: usize = 9;
 const COMBINED: &str = "(combined from similar events): ";
-/// How long a repeat waits for more.
+/// How long the write of a repeated occurrence is delayed, to batch further repeats.
 const REPEAT_DELAY: Duration = Duration::from_secs(1);
-/// The same, after a burst of writes of one event.
+/// How long the write of a repeated occurrence is delayed after a burst of writes of the same event.
 const SLOW_REPEAT_DELAY: Duration = Duration::from_secs(30);
 const BURST: u32 = 25;
 
@@ -36,34 +36,35 @@ pub(super) type ObjectId = u64;
 
 #[derive(Clone, Copy)]
 pub(super) struct Series {
-    /// Unique, since it names the event.
+    /// The time of the first occurrence. It is made unique, because it is part of the event's name.
     pub first: Timestamp,
     last: Timestamp,
     pub count: i32,
-    /// Before the one that is pending.
+    /// The number of times that the event was written before the pending write.
     pub writes: u32,
 }
 
-/// An event as it is to be written.
+/// A pending write of an event.
 pub(super) struct Write {
     pub latest: Occurrence,
     pub series: Series,
-    /// Occurrences that are lost if this write is.
+    /// The number of occurrences that are lost if this write fails.
     pub unwritten: u64,
 }
 
-/// What became of an occurrence.
+/// The result of recording an occurrence.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Observed {
     WriteAfter(SeriesId, Duration),
-    /// It is part of a write that waits already.
+    /// The occurrence was added to a write that is already pending.
     Counted,
     QueueFull,
 }
 
 pub(super) struct Correlator {
     hasher: RandomState,
-    /// By object, type and reason: the last occurrence, and up to one series more than [`MESSAGES_LIMIT`].
+    /// For each object, type and reason: the time of the last occurrence, and its series, of which up to [`MESSAGES_LIMIT`] plus one are
+    /// kept.
     similar: Lru<u64, (Timestamp, Vec<SeriesId>)>,
     written: Lru<SeriesId, Series>,
     pending: HashMap<SeriesId, Box<Write>>,
@@ -128,7 +129,7 @@ impl Correlator {
         }
     }
 
-    /// Also whether that is the combined one.
+    /// Returns the series that an occurrence belongs to, and whether that is the combined series.
     fn series_of(&mut self, occurrence: &Occurrence) -> (SeriesId, bool) {
         let Occurrence {
             regarding,
@@ -158,7 +159,7 @@ impl Correlator {
         (if is_combined { group } else { own }, is_combined)
     }
 
-    /// Later occurrences need another write.
+    /// Removes and returns the pending write of a series. Later occurrences need another write.
     pub fn take(&mut self, id: SeriesId) -> Option<Box<Write>> {
         let write = self.pending.remove(&id)?;
         if self.pending.is_empty() {
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_says_so_and_still_counts_repeats() {
+    fn full_queue_rejects_new_events_but_still_counts_repeats() {
         let mut correlator = Correlator::new();
         let mut observe = |object| correlator.observe(occurrence(object, 0, 0));
         assert!((0..PENDING_LIMIT).all(|object| observe(object) != Observed::QueueFull));

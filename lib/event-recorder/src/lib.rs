@@ -37,7 +37,7 @@ impl EventType {
 pub struct Occurrence {
     pub regarding: ObjectReference,
     pub event_type: EventType,
-    /// One CamelCase word.
+    /// The event's reason, as one CamelCase word.
     pub reason: String,
     pub message: String,
     pub annotations: Option<BTreeMap<String, String>>,
@@ -51,17 +51,17 @@ pub struct WriteError {
     pub message: String,
 }
 
-/// The API, as far as Events need it.
+/// The part of the API that the recorder needs to write Events.
 #[async_trait]
 pub trait Sink: Send + Sync {
     async fn create(&self, namespace: &str, event: &Event) -> Result<(), WriteError>;
     /// Applies a JSON merge patch.
     async fn patch(&self, namespace: &str, name: &str, patch: Value) -> Result<(), WriteError>;
-    /// Occurrences were lost, for one of [`DROP_REASONS`].
+    /// Reports that occurrences were lost, for one of [`DROP_REASONS`].
     fn dropped(&self, reason: &'static str, occurrences: u64);
 }
 
-/// Who reports, and how fast.
+/// The recorder's options: the reporter's identity, and how fast events are written.
 pub struct Options {
     pub component: &'static str,
     pub host: Option<String>,
@@ -70,7 +70,7 @@ pub struct Options {
     pub retry_delay: Duration,
 }
 
-/// Cheap to clone.
+/// The handle through which events are recorded. Cheap to clone.
 #[derive(Clone)]
 pub struct Recorder(Arc<CloseOnDrop>);
 
@@ -83,7 +83,7 @@ impl Drop for CloseOnDrop {
 }
 
 impl Recorder {
-    /// Nothing is written until the caller runs the [`Writer`].
+    /// Creates a recorder and its [`Writer`]. Nothing is written until the caller runs the writer.
     pub fn new(sink: Box<dyn Sink>, options: Options) -> (Self, Arc<Writer>) {
         let writer = Arc::new(Writer::new(sink, options));
         (Self(Arc::new(CloseOnDrop(writer.clone()))), writer)

@@ -20,7 +20,7 @@ const TRIES: u32 = 12;
 const QUEUE_FULL: &str = "queue_full";
 const REJECTED: &str = "rejected";
 const UNAVAILABLE: &str = "unavailable";
-/// Why occurrences are lost.
+/// The reasons for which occurrences can be lost.
 pub const DROP_REASONS: [&str; 3] = [QUEUE_FULL, REJECTED, UNAVAILABLE];
 
 struct Queue {
@@ -29,7 +29,7 @@ struct Queue {
     due: BTreeMap<(Instant, u64), (ObjectId, SeriesId)>,
     arrivals: u64,
     is_closed: bool,
-    /// When an outage may next cost an Event.
+    /// The earliest time at which another Event may be dropped during an outage.
     next_drop: Instant,
 }
 
@@ -40,7 +40,7 @@ enum Next {
 }
 
 impl Queue {
-    /// An object has one write in flight at most, which keeps its Events in order.
+    /// Returns the next series to write, or how long to wait. An object has at most one write in flight, which keeps its Events in order.
     fn next(&mut self, in_flight: &HashSet<ObjectId>) -> Next {
         while !self.is_closed {
             let first = self
@@ -106,7 +106,7 @@ impl Writer {
         self.changed.notify_one();
     }
 
-    /// Runs until the last clone of the recorder is dropped; what is pending then is tried once.
+    /// Writes events until the last clone of the recorder is dropped. Each write that is still pending then is tried once.
     pub async fn run(self: Arc<Self>) {
         let (this, mut in_flight, mut writes) =
             (&*self, HashSet::default(), FuturesUnordered::new());
@@ -162,8 +162,9 @@ impl Writer {
         }
     }
 
-    /// An outage costs one Event for each round of tries, as upstream, however many writes are in flight. A 500 may concern one
-    /// Event alone, as that of a broken webhook does, and must not hold up the others for longer.
+    /// Returns whether an Event whose write keeps failing may be dropped. As upstream, an outage drops one Event per round of retries,
+    /// however many writes are in flight. A 500 always allows it, because it may concern that Event alone (as with a broken webhook) and
+    /// must not delay the others.
     fn may_drop(&self, error: &WriteError) -> bool {
         let (mut queue, now) = (self.queue.lock(), Instant::now());
         if queue.is_closed || error.code == Some(500) {
@@ -262,7 +263,8 @@ mod tests {
         }
     }
 
-    /// What is created or dropped of these objects' reasons within `seconds`. The API is down at first, and then takes a second for each write.
+    /// Records occurrences, each given as object and reason, and returns the events created or dropped within `seconds`. The API is down
+    /// for `outage_seconds`, and then takes a second per write.
     async fn created(
         occurrences: &[(&str, &str)],
         outage_seconds: u64,
@@ -299,7 +301,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_restart_is_reported_after_many_warnings_and_an_outage() {
+    async fn container_restart_events_survive_many_warnings_and_an_outage() {
         let mut occurrences = vec![("a", "Unhealthy"); 100];
         occurrences.extend([("a", "Killing"), ("a", "Started")]);
         assert_eq!(
@@ -309,7 +311,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_event_waits_for_those_of_its_own_object_only() {
+    async fn event_waits_only_for_earlier_events_of_its_own_object() {
         let occurrences = [("a", "Pulled"), ("a", "Started"), ("b", "Pulled")];
         assert_eq!(
             created(&occurrences, 0, 1.5).await,

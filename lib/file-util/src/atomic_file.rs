@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// What could not be done to which file.
+/// The error of a file operation: which action failed on which file.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action} {}", path.display())]
 pub struct Error {
@@ -15,7 +15,7 @@ pub struct Error {
     pub source: io::Error,
 }
 
-/// Keeps the kind, so that a full disk can be distinguished from other causes.
+/// Keeps the `io::ErrorKind`, so that a full disk can be distinguished from other causes.
 impl From<Error> for io::Error {
     fn from(error: Error) -> Self {
         Self::new(error.source.kind(), format!("{error}: {}", error.source))
@@ -24,7 +24,7 @@ impl From<Error> for io::Error {
 
 type Result<T> = std::result::Result<T, Error>;
 
-/// What the name of a draft ends with.
+/// The suffix of the temporary file that is written before it replaces its target.
 pub const DRAFT: &str = ".part";
 
 static SYNCS: AtomicBool = AtomicBool::new(true);
@@ -34,7 +34,7 @@ pub fn set_sync(is_on: bool) {
     SYNCS.store(is_on, Ordering::Relaxed);
 }
 
-/// A file that is being written beside the one that it will replace. Removed when dropped.
+/// A temporary file that is being written beside the file that it will replace. It is removed when dropped.
 pub struct Draft {
     file: File,
     path: PathBuf,
@@ -95,7 +95,8 @@ fn explain<T>(action: &'static str, path: &Path, outcome: io::Result<T>) -> Resu
     })
 }
 
-/// Whether the file is durably there with this content, and with `mode` except for what a umask takes from others.
+/// Returns whether the file already has this content and `mode`, apart from the group and other bits that a umask may clear. If so, it
+/// syncs the file to disk.
 fn is_there(target: &Path, bytes: &[u8], mode: u32) -> io::Result<bool> {
     let found = fs::symlink_metadata(target)?;
     let similar = found.is_file() && found.len() == bytes.len() as u64;
@@ -109,7 +110,7 @@ fn is_there(target: &Path, bytes: &[u8], mode: u32) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Writes a file in one go. One that is unchanged is left alone, so that this succeeds on a full disk.
+/// Writes a file atomically. An unchanged file is left alone, so that this succeeds on a full disk.
 pub fn write(target: &Path, bytes: impl AsRef<[u8]>, mode: u32) -> Result<()> {
     if is_there(target, bytes.as_ref(), mode).unwrap_or(false) {
         return Ok(());
@@ -119,13 +120,13 @@ pub fn write(target: &Path, bytes: impl AsRef<[u8]>, mode: u32) -> Result<()> {
     draft.finish()
 }
 
-/// Writes a file for its owner alone, with the directories that lead to it.
+/// Writes a file that only its owner can access, creating its parent directories.
 pub fn write_private(target: &Path, bytes: impl AsRef<[u8]>) -> Result<()> {
     target.parent().map_or(Ok(()), private_folder)?;
     write(target, bytes, 0o600)
 }
 
-/// Makes the directories that are missing, for their owner alone.
+/// Creates a directory and its missing parents, accessible only to their owner.
 pub fn private_folder(folder: &Path) -> Result<()> {
     let made = fs::DirBuilder::new()
         .recursive(true)
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unfinished_draft_changes_nothing_and_blocks_nothing() {
+    fn unfinished_draft_leaves_the_file_unchanged_and_does_not_block_later_writes() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("below/key");
         write_private(&file, "old").unwrap();

@@ -7,9 +7,9 @@ use std::path::Path;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     pub total: u64,
-    /// Including what is reserved for root.
+    /// The free amount, including the part that is reserved for root.
     pub free: u64,
-    /// Without what is reserved for root.
+    /// The free amount, excluding the part that is reserved for root.
     pub available: u64,
 }
 
@@ -23,15 +23,16 @@ impl Usage {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskSpace {
     pub bytes: Usage,
-    /// All 0 where there is no limit, as on btrfs.
+    /// The inode counts. They are all 0 if the file system has no inode limit, as on btrfs.
     pub inodes: Usage,
 }
 
 impl DiskSpace {
-    /// Of the file system that `path` is on.
+    /// Returns the usage of the file system that `path` is on.
     ///
     /// # Errors
-    /// If the path does not exist or cannot be searched.
+    ///
+    /// Fails if the path does not exist or cannot be searched.
     pub fn of(path: &Path) -> io::Result<Self> {
         let stat = rustix::fs::statvfs(path)?;
         let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
@@ -49,7 +50,7 @@ impl DiskSpace {
         })
     }
 
-    /// `u64::MAX` where there is no limit.
+    /// Returns the number of available inodes, or `u64::MAX` if there is no limit.
     pub fn available_inodes(self) -> u64 {
         match self.inodes.total {
             0 => u64::MAX,
@@ -63,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_system_of_this_crate_is_in_use() {
+    fn disk_space_of_a_real_file_system_shows_usage() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
         let bytes = DiskSpace::of(folder).expect("exists").bytes;
         assert!(

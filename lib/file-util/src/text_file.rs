@@ -1,5 +1,6 @@
-//! Reads the files that people bring, as their editors and shells save them: UTF-8 or UTF-16, with or without a byte-order mark, with
-//! any line ends. Every part reads such files here. It must not know what they mean, except that `#` begins a comment in all of them.
+//! Reads the text files that users provide, as their editors and shells save them: UTF-8 or UTF-16, with or without a byte-order mark, and
+//! with any line endings. Every component reads such files through this module. It must not know what they mean, except that `#` begins a
+//! comment in all of them.
 
 use std::io;
 use std::path::Path;
@@ -14,10 +15,11 @@ enum DecodeError {
     Utf8 { line: usize },
 }
 
-/// The file's text, with `\n` as the line end.
+/// Reads a text file and normalizes its line endings to LF.
 ///
 /// # Errors
-/// Those of reading, and `InvalidData` for bytes that are no text.
+///
+/// Returns any I/O error, and `InvalidData` for bytes that are not text.
 pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
     decode(&std::fs::read(path)?).map_err(|why| {
         let message = format!("{why}: save the file as UTF-8");
@@ -49,7 +51,8 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError> 
     }
 }
 
-/// A comment may be in a legacy code page. A value may not: which page it is would be a guess.
+/// Decodes UTF-8. Bytes of a legacy code page are tolerated in a comment, but not in a value, because the code page would have to be
+/// guessed.
 fn utf8(bytes: &[u8]) -> Result<String, DecodeError> {
     for (number, line) in bytes.split(|byte| *byte == b'\n').enumerate() {
         let damaged = line.utf8_chunks().find(|chunk| !chunk.invalid().is_empty());
@@ -75,7 +78,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_form_gives_the_same_text(text in "[a-z#][a-zä漢🙂: \n]{1,40}", mark in "\u{feff}?", end in "\r\n|\n|\r") {
+        fn every_encoding_and_line_ending_gives_the_same_text(text in "[a-z#][a-zä漢🙂: \n]{1,40}", mark in "\u{feff}?", end in "\r\n|\n|\r") {
             let saved = mark + &text.replace('\n', &end);
             let wide = |bytes: fn(u16) -> [u8; 2]| saved.encode_utf16().flat_map(bytes).collect();
             for bytes in [saved.clone().into_bytes(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)] {
@@ -85,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_guessed() {
+    fn invalid_encoding_is_rejected_outside_comments() {
         let cases: [(&[u8], Result<&str, &str>); 7] = [
             (b"", Ok("")),
             (b"a\n\xef\xbb\xbfb", Ok("a\nb")),

@@ -12,12 +12,12 @@ use crate::without_debug_text;
 #[derive(Clone, Debug, Default)]
 pub struct Health(watch::Sender<BTreeMap<&'static str, Option<Problem>>>);
 
-/// A check that fails.
+/// A failing health check, with its cause and its fix.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
     pub check: String,
     pub cause: String,
-    /// What an operator can do about it.
+    /// Advice on what an operator can do about the problem.
     pub fix: String,
 }
 
@@ -27,7 +27,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Where one part reports. It passes until a failure is reported.
+/// The handle through which one part of a process reports its health. It passes until a failure is reported.
 #[derive(Clone, Debug)]
 pub struct Check {
     health: Health,
@@ -75,7 +75,7 @@ impl Check {
         self.fail_with_fix(cause, self.fix);
     }
 
-    /// Fails with advice that suits this cause better than the check's own.
+    /// Fails the check with a `fix` that suits this cause better than the check's default advice.
     pub fn fail_with_fix(&self, cause: impl fmt::Display, fix: impl fmt::Display) {
         self.set(Some(Problem {
             check: self.name.to_owned(),
@@ -84,7 +84,7 @@ impl Check {
         }));
     }
 
-    /// Fails without a warning in the log: for what is awaited in the normal course of a start.
+    /// Fails the check without logging a warning, for a condition that is expected during startup.
     pub fn pending(&self, cause: impl fmt::Display) {
         let problem = Some(Problem {
             check: self.name.to_owned(),
@@ -102,7 +102,7 @@ impl Check {
         checks.get(self.name).is_none_or(Option::is_none)
     }
 
-    /// Passes or fails by the outcome of one round of work.
+    /// Passes or fails the check according to the outcome of one round of work.
     pub fn record<T, E: fmt::Display>(&self, outcome: &Result<T, E>) {
         match outcome {
             Ok(_) => self.pass(),
@@ -110,7 +110,7 @@ impl Check {
         }
     }
 
-    /// Logs changes only, so a part may report every second.
+    /// Sets the check's state. Only changes are logged, so a part may report every second.
     fn set(&self, now: Option<Problem>) {
         let check = self.name;
         self.health.0.send_if_modified(|checks| {

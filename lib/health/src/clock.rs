@@ -1,13 +1,14 @@
-//! Notices when the wall clock is set, as by NTP. Timers do not: a sleep that was computed from the time of day must be
-//! computed again then.
+//! Detects steps of the wall clock, such as those made by NTP. Timers do not notice them, so a sleep that was computed from the time of day
+//! must then be computed again.
 
 use std::time::{Duration, Instant, SystemTime};
 
 const POLL: Duration = Duration::from_millis(500);
-/// More than a thread is held up between reading two clocks, and less than any lease or grace period.
+/// The smallest jump of the wall clock that counts as a step. It is longer than a thread is delayed between reading two clocks, and shorter
+/// than any lease or grace period.
 const SMALLEST_STEP: Duration = Duration::from_secs(5);
 
-/// The steps of the wall clock from now on. Waking from suspend is one, too.
+/// Detects steps of the wall clock after its creation. Waking from suspend counts as a step.
 #[derive(Clone, Copy)]
 pub struct ClockSteps {
     wall: SystemTime,
@@ -35,7 +36,7 @@ impl ClockSteps {
         }
     }
 
-    /// Whether there was a step since this was made, or since the last one that [`Self::next`] returned for.
+    /// Returns whether the clock has stepped since this value was created, or since [`Self::next`] last returned.
     pub fn has_stepped(mut self) -> bool {
         self.advance(Self::new())
     }
@@ -54,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_step_in_either_direction_counts_once_and_a_pause_does_not() {
+    fn clock_step_in_either_direction_counts_once_and_a_pause_does_not() {
         let mut steps = ClockSteps::new();
         let start = steps;
         for (monotonic, wall, is_step) in [

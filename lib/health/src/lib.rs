@@ -1,7 +1,7 @@
-//! Whether the parts of a process work, and if not, why and what to do.
+//! Health checks: whether the parts of a process work, and if not, why and what to do.
 //!
-//! A part reports to a [`Check`], is asked by [`Check::probe`], or runs under [`Check::supervise`]. `/readyz`, `/healthz`,
-//! `xebec status` and a Node's conditions only read what was reported, so a part that hangs cannot hang them.
+//! A part reports to a [`Check`], is polled by [`Check::probe`], or runs under [`Check::supervise`]. `/readyz`, `/healthz`, `xebec status`
+//! and a Node's conditions only read what was reported, so a part that hangs cannot hang them.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/server/healthz`.
 

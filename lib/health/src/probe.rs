@@ -1,4 +1,4 @@
-//! Checks that are asked on a timer. A probe that hangs fails.
+//! Health checks that are polled on a timer. A probe that hangs fails its check.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 use crate::Check;
 
 impl Check {
-    /// Runs `probe` now and `period` after each end, and reports its outcome. Never returns.
+    /// Runs `probe` now, and again `period` after each run ends, and reports each outcome to this check. Never returns.
     pub async fn probe<F, E>(&self, period: Duration, limit: Duration, mut probe: impl FnMut() -> F)
     where
         F: Future<Output = Result<(), E>>,

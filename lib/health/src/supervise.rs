@@ -13,18 +13,18 @@ use tokio_util::sync::CancellationToken;
 use crate::{Backoff, Check};
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(250);
-/// Short, since a cause that has gone must not be felt for more than 10 s.
+/// The maximum delay before a task is restarted. It is short, because the task must recover within 10 s after the cause is gone.
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// A restarted task that has run for this long counts as up.
 const UP_AFTER: Duration = Duration::from_secs(2);
-/// After a run of this length the backoff begins again.
+/// The run time after which a task's restart backoff is reset.
 const RESET_AFTER: Duration = Duration::from_secs(60);
 
 impl Check {
-    /// Runs what `start` makes until `stop`, again whenever it returns or panics before that. The task itself must return at
-    /// `stop`, so that it can end in order.
+    /// Runs the task that `start` creates until `stop` is cancelled, and restarts it whenever it returns or panics before that. The task
+    /// itself must return at `stop`, so that it can shut down gracefully.
     ///
-    /// The check says whether the task runs. Whether its work succeeds belongs to a check of another name.
+    /// This check says only whether the task runs. Whether its work succeeds belongs in a separate check.
     pub async fn supervise<F, E>(self, stop: CancellationToken, mut start: impl FnMut() -> F)
     where
         F: Future<Output = Result<(), E>>,
@@ -61,7 +61,7 @@ impl Check {
         stop.run_until_cancelled(supervised).await;
     }
 
-    /// Why the task ended.
+    /// Runs the task once, and returns the reason why it ended.
     async fn run_once<E: Display>(&self, task: impl Future<Output = Result<(), E>>) -> String {
         let mut task = pin!(AssertUnwindSafe(task).catch_unwind().map(why_ended));
         if let Ok(cause) = timeout(UP_AFTER, &mut task).await {
@@ -90,7 +90,7 @@ mod tests {
     use crate::Health;
 
     #[tokio::test(start_paused = true)]
-    async fn every_kind_of_end_shows_and_is_followed_by_a_restart() {
+    async fn every_way_that_a_task_ends_is_reported_and_followed_by_a_restart() {
         let (health, stop) = (Health::default(), CancellationToken::new());
         let (mut runs, stopped) = (0, stop.clone());
         let check = health.check("proxy", "see the log");

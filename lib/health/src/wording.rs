@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::error::Error;
 
-/// The names of Rust variants that the client puts before its errors.
+/// The names of the Rust enum variants with which the Kubernetes client prefixes its error messages.
 const PREFIXES: [&str; 4] = [
     "ApiError: ",
     "ServiceError: ",
@@ -14,10 +14,10 @@ const PREFIXES: [&str; 4] = [
     "HttpError: ",
 ];
 const DUMP_START: &str = " (Status { status: ";
-/// The last field of a status is `details`, and the last field of those is a number.
+/// The possible endings of a `Status` debug dump. Its last field is `details`, whose own last field is a number.
 const DUMP_ENDS: [&str; 2] = [", details: None })", " }) })"];
 
-/// An error with its sources, as one line. A source that the text already holds is left out.
+/// Formats an error and its sources as one line. A source whose text is already included is left out.
 pub fn describe(error: &dyn Error) -> String {
     let sources = std::iter::successors(error.source(), |&error| error.source());
     let text = sources.fold(error.to_string(), |text, source| {
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_whole_words_are_removed() {
+    fn error_prefixes_are_removed_only_as_whole_words() {
         let text = "probe: MyServiceError: x; ServiceError: y";
         assert_eq!(without_debug_text(text), "probe: MyServiceError: x; y");
     }

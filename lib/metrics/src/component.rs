@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 use crate::{CounterVec, Family, GaugeVec, HistogramVec, Page};
 
-/// A program of upstream, which Prometheus scrapes as a job of its own.
+/// An upstream Kubernetes component whose metrics Prometheus scrapes as a separate job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Component {
     ApiServer,
@@ -24,14 +24,14 @@ type Write = dyn Fn(&mut Page) + Send + Sync;
 
 static COLLECTORS: Mutex<Vec<(Component, Weak<Write>)>> = Mutex::new(Vec::new());
 
-/// Its metrics leave the page when it is dropped.
+/// The guard of a registered metrics callback. Its metrics are no longer exported once it is dropped.
 #[must_use]
 pub struct Collector {
     _write: Arc<Write>,
 }
 
 impl Component {
-    /// `name` is the whole name, with its `_total`.
+    /// Declares a counter of this component. `name` is the full name, including `_total`.
     pub const fn counter<const N: usize>(
         self,
         name: &'static str,
@@ -50,7 +50,7 @@ impl Component {
         Family::new(self, name, help, labels, &[])
     }
 
-    /// `buckets` are upper bounds in ascending order, without infinity.
+    /// Declares a histogram of this component. `buckets` are the upper bounds in ascending order, without infinity.
     pub const fn histogram<const N: usize>(
         self,
         name: &'static str,
@@ -70,7 +70,7 @@ impl Component {
         Collector { _write: write }
     }
 
-    /// Its metrics and those of the process.
+    /// Renders this component's metrics, together with those of the process.
     pub fn page(self) -> Page {
         let mut page = Page::default();
         self.write(&mut page);
@@ -78,7 +78,7 @@ impl Component {
         page
     }
 
-    /// Adds its metrics to a page.
+    /// Writes this component's metrics to a page.
     pub fn write(self, page: &mut Page) {
         // A copy: a collector may use a metric for the first time.
         let all = COLLECTORS.lock().clone();

@@ -9,7 +9,7 @@ use foldhash::fast::RandomState;
 use crate::values::Value;
 use crate::{Collector, Component, Counter, Gauge, Histogram, Page};
 
-/// Further label values share one series, whose labels are all [`OVERFLOW`].
+/// The maximum number of series per metric. Further label values share one series, whose labels are all [`OVERFLOW`].
 pub(crate) const MAX_SERIES: usize = 20_000;
 pub(crate) const OVERFLOW: &str = "other";
 
@@ -17,7 +17,7 @@ pub type CounterVec<const N: usize> = Family<Counter, N>;
 pub type GaugeVec<const N: usize> = Family<Gauge, N>;
 pub type HistogramVec<const N: usize> = Family<Histogram, N>;
 
-/// What all series of a metric share.
+/// The description of a metric, which all its series share.
 pub(crate) struct Description<const N: usize> {
     pub component: Component,
     pub name: &'static str,
@@ -37,7 +37,7 @@ impl<const N: usize> Description<N> {
     }
 }
 
-/// A metric with `N` labels. [`Component`] makes it.
+/// A metric with `N` labels. It is created by a method of [`Component`].
 pub struct Family<V, const N: usize> {
     description: Description<N>,
     registered: OnceLock<(RandomState, Collector)>,
@@ -51,7 +51,7 @@ struct Series<V, const N: usize> {
     hash: u64,
     labels: [Box<str>; N],
     value: V,
-    /// By the next two bits of the hash.
+    /// The children in the hash trie, indexed by the next two bits of the hash.
     children: [Slot<V, N>; 4],
 }
 
@@ -83,7 +83,7 @@ impl<V: Value, const N: usize> Family<V, N> {
         }
     }
 
-    /// The series with these label values, which is shown from now on. The hottest paths keep the result.
+    /// Returns the series with these label values, which is exported from then on. Hot paths should keep the result.
     pub fn with(&'static self, labels: [&str; N]) -> &'static V {
         let (hasher, _) = self.registered.get_or_init(|| {
             let write = move |page: &mut Page| self.description.write(page, self.series());
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_lose_no_count_and_series_are_bounded() {
+    fn concurrent_updates_lose_no_count_and_series_are_bounded() {
         static CALLS: CounterVec<1> = Component::Proxy.counter("calls_total", "Calls", ["n"]);
         const THREADS: usize = 4;
         std::thread::scope(|scope| {
@@ -172,7 +172,7 @@ s_count{a="x"} 3
     }
 
     #[test]
-    fn dropped_guards_and_collectors_leave_the_page() {
+    fn dropped_guards_and_collectors_no_longer_count_in_the_metrics() {
         static OPEN: GaugeVec<1> = Component::Scheduler.gauge("open", "Open", ["a"]);
         let guard = OPEN.with(["x"]).track();
         let collector = Component::Scheduler.collect(|page| page.series("more", &[], 2.0, None));

@@ -28,7 +28,7 @@ impl Page {
         let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
     }
 
-    /// One series. `at` is in milliseconds since 1970, for values that were taken before the scrape.
+    /// Writes one sample. `at` is its time in milliseconds since 1970, for a value that was measured before the scrape.
     pub fn series(&mut self, name: &str, labels: &[(&str, &str)], value: f64, at: Option<i64>) {
         self.0.push_str(name);
         write_labels(&mut self.0, labels);
@@ -38,7 +38,7 @@ impl Page {
         };
     }
 
-    /// A metric of one series.
+    /// Writes a metric that has a single series.
     pub fn single(
         &mut self,
         name: &str,
@@ -51,7 +51,7 @@ impl Page {
         self.series(name, labels, value, None);
     }
 
-    /// One series. `counts` are not cumulative, and have one more for what is beyond the bounds.
+    /// Writes one series of a histogram. `counts` are not cumulative, and have one extra entry for values above the last bound.
     pub fn histogram(
         &mut self,
         name: &str,
@@ -76,7 +76,8 @@ impl Page {
         let _ = writeln!(self.0, "{name}_sum{set} {sum}\n{name}_count{set} {total}");
     }
 
-    /// Adds what `prometheus-client` has encoded. In OpenMetrics, a counter's help and type name it without its `_total`.
+    /// Appends metrics that `prometheus-client` has encoded as OpenMetrics. That format omits `_total` from a counter's name in its help
+    /// and type lines, so it is added here.
     pub fn open_metrics(&mut self, text: &str) {
         let mut help = "";
         for line in text.lines() {
@@ -115,7 +116,7 @@ fn write_labels(out: &mut String, labels: &[(&str, &str)]) {
     }
 }
 
-/// As Go's `%g`: to Prometheus 2, a bound is a label like any other.
+/// Formats a bucket bound like Go's `%g`, because Prometheus 2 compares it as text, like any other label.
 fn write_bound(out: &mut String, bound: f64) {
     if bound.is_infinite() {
         out.push_str("+Inf");
@@ -140,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_are_spelled_as_by_go() {
+    fn bucket_bounds_are_formatted_as_go_does() {
         let bounds = crate::exponential_buckets::<6>(1e-8, 10.0);
         let mut text = String::new();
         for bound in bounds.into_iter().chain([0.0, 604_800.0, 2_592_000.0]) {
@@ -152,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_of_open_metrics_get_their_whole_name() {
+    fn open_metrics_counters_get_their_total_suffix() {
         let mut page = Page::default();
         page.open_metrics("# HELP a Of a.\n# TYPE a counter\na_total 1\n# EOF\n");
         assert_eq!(

@@ -18,7 +18,7 @@ pub fn panics() -> u64 {
 }
 
 impl Page {
-    /// Dashboards read the number of asynchronous tasks under Go's name.
+    /// Writes the number of asynchronous tasks as `go_goroutines`, the name that dashboards read.
     pub fn tasks(&mut self, count: usize) {
         self.single(
             "go_goroutines",
@@ -58,7 +58,7 @@ struct Process {
 
 impl Process {
     fn read() -> Option<Self> {
-        /// The kernel's unit of time for programs, on every Linux.
+        /// The number of clock ticks per second in which Linux reports times to programs (`USER_HZ`).
         const TICKS_PER_SECOND: f64 = 100.0;
         let file = |name: &str| std::fs::read_to_string(format!("/proc/{name}")).ok();
         let stat = file("self/stat")?;

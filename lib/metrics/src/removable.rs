@@ -15,7 +15,7 @@ use crate::{Collector, Component, Page};
 pub struct Removable<V, const N: usize> {
     description: Description<N>,
     registered: OnceLock<(RandomState, Collector)>,
-    /// By the hash of the labels, so that a lookup allocates nothing.
+    /// The series, keyed by the hash of their labels, so that a lookup allocates nothing.
     series: RwLock<BTreeMap<u64, Vec<Series<V, N>>>>,
 }
 
@@ -26,7 +26,7 @@ fn texts<const N: usize>(labels: &[Box<str>; N]) -> [&str; N] {
 }
 
 impl<V: Value, const N: usize> Removable<V, N> {
-    /// `buckets` is empty unless the metric is a histogram.
+    /// Declares a metric with removable series. `buckets` is empty unless the metric is a histogram.
     pub const fn new(
         component: Component,
         name: &'static str,
@@ -78,7 +78,7 @@ impl<V: Value, const N: usize> Removable<V, N> {
         value
     }
 
-    /// Frees the series that `keep` rejects. One that is named again starts at zero.
+    /// Frees the series that `keep` rejects. A series that is used again starts at zero.
     pub fn retain(&self, keep: impl Fn([&str; N]) -> bool) {
         self.series.write().retain(|_, series| {
             series.retain(|(labels, _)| keep(texts(labels)));

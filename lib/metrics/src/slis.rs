@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use crate::{Kind, Page};
 
-/// By check and endpoint (`healthz`, `livez`, `readyz`).
+/// The results of the health checks, by check and endpoint (`healthz`, `livez`, `readyz`).
 #[derive(Default)]
 pub struct HealthChecks(Mutex<BTreeMap<[&'static str; 2], Results>>);
 

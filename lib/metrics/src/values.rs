@@ -6,12 +6,12 @@ use std::time::Instant;
 
 use crate::{Kind, Page};
 
-/// The default of Prometheus' Go client, in seconds.
+/// The default histogram buckets of Prometheus' Go client, in seconds.
 pub const DEFAULT_BUCKETS: [f64; 11] = [
     0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 ];
 
-/// `N` bounds, rounded as in Prometheus' Go client: rules select buckets by the text of their bound.
+/// Returns `N` exponential bucket bounds, rounded as in Prometheus' Go client, because rules select buckets by the text of their bound.
 pub const fn exponential_buckets<const N: usize>(start: f64, factor: f64) -> [f64; N] {
     let (mut bounds, mut i) = ([start; N], 1);
     while i < N {
@@ -21,7 +21,7 @@ pub const fn exponential_buckets<const N: usize>(start: f64, factor: f64) -> [f6
     bounds
 }
 
-/// What a series holds.
+/// The value of one series: a counter, a gauge or a histogram.
 pub trait Value: Send + Sync + 'static {
     const KIND: Kind;
     fn new(buckets: &'static [f64]) -> Self;
@@ -57,7 +57,7 @@ impl Value for Counter {
     }
 }
 
-/// Holds the bits of an `f64`.
+/// An atomic gauge, which stores the bits of an `f64`.
 #[derive(Debug, Default)]
 pub struct Gauge(AtomicU64);
 
@@ -81,7 +81,7 @@ impl Gauge {
         f64::from_bits(self.0.load(Relaxed))
     }
 
-    /// Adds one until the result is dropped.
+    /// Increments the gauge, and decrements it again when the returned guard is dropped.
     pub fn track(&'static self) -> GaugeGuard {
         GaugeGuard::new(self)
     }
@@ -92,7 +92,7 @@ impl Gauge {
 pub struct GaugeGuard<G: Deref<Target = Gauge> = &'static Gauge>(G);
 
 impl<G: Deref<Target = Gauge>> GaugeGuard<G> {
-    /// Adds one until it is dropped.
+    /// Increments `gauge`, and decrements it again when this guard is dropped.
     pub fn new(gauge: G) -> Self {
         gauge.add(1.0);
         Self(gauge)
@@ -120,7 +120,7 @@ impl Value for Gauge {
 #[derive(Debug)]
 pub struct Histogram {
     bounds: &'static [f64],
-    /// Not cumulative. The last is for values above all bounds.
+    /// The non-cumulative count of each bucket. The last is for values above all bounds.
     counts: Box<[Counter]>,
     sum: Gauge,
 }

@@ -58,7 +58,7 @@ impl Families {
     }
 }
 
-/// When the work in progress began; shown as the sum of its ages, or as the largest.
+/// The start times of the work in progress. They are exported as the sum of their ages, or with `LONGEST` as the largest age.
 struct Starts<const LONGEST: bool>(Mutex<Vec<Instant>>);
 
 impl<const LONGEST: bool> Value for Starts<LONGEST> {
@@ -80,7 +80,7 @@ impl<const LONGEST: bool> Value for Starts<LONGEST> {
     }
 }
 
-/// The series of one queue.
+/// The metrics of one work queue.
 pub struct QueueMetrics {
     adds: &'static Counter,
     retries: &'static Counter,
@@ -110,7 +110,7 @@ impl QueueMetrics {
     }
 }
 
-/// An item that waits.
+/// A guard that counts an item as waiting in a work queue.
 pub struct Queued(Arc<QueueMetrics>, Instant);
 
 impl Queued {
@@ -130,7 +130,7 @@ impl Drop for Queued {
     }
 }
 
-/// An item that is worked on.
+/// A guard that counts an item of a work queue as being processed.
 pub struct Working(Arc<QueueMetrics>, Instant);
 
 impl Drop for Working {
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dropped_items_leave_nothing_counted() {
+    fn dropped_queue_items_are_no_longer_counted() {
         let queue = QueueMetrics::of_controller("a");
         let items = (queue.queued(), queue.queued().start());
         let state = || (queue.depth.get(), queue.starts.map(|all| all.lock().len()));

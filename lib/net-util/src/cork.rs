@@ -1,7 +1,7 @@
-//! A connection's writes, held back until its owner says so: many small responses then cost one system call.
+//! Buffers a connection's writes until its owner flushes them, so that many small responses cost one system call.
 //!
-//! HTTP/2 flushes whenever it has nothing more to say; only the connection's loop knows that more is to come at once.
-//! Must not know HTTP.
+//! HTTP/2 flushes whenever it has nothing more to write. Only the connection's loop knows that more will follow at once. This module must
+//! not know HTTP.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -12,9 +12,9 @@ use std::task::{Context, Poll, ready};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// What comes in one piece of this size is not copied if nothing is held before it.
+/// The size from which a single write bypasses the buffer, provided that the buffer is empty.
 const DIRECT_BYTES: usize = 16 * 1024;
-/// Capacity retained for the next round, bytes.
+/// The buffer capacity that is kept after a flush, in bytes.
 const RETAINED_BYTES: usize = 16 * 1024;
 
 struct Buffered<IO> {
@@ -28,10 +28,11 @@ struct Buffered<IO> {
 /// The connection as HTTP/2 sees it: its flushes do nothing.
 pub struct Corked<IO>(Arc<Mutex<Buffered<IO>>>);
 
-/// The owner's end: flushes.
+/// The owner's handle of a corked connection, which flushes the buffered writes.
 pub struct Cork<IO>(Arc<Mutex<Buffered<IO>>>);
 
-/// Once `limit` bytes are held back, writing waits for the peer.
+/// Wraps a connection so that its writes are buffered until the `Cork` flushes them. Once `limit` bytes are buffered, writing waits for the
+/// peer.
 pub fn cork<IO>(io: IO, limit: usize) -> (Corked<IO>, Cork<IO>) {
     let buffered = Arc::new(Mutex::new(Buffered {
         io,
@@ -59,11 +60,12 @@ impl<IO: AsyncWrite + Unpin> Buffered<IO> {
 }
 
 impl<IO: AsyncWrite + Unpin> Cork<IO> {
-    /// Runs `work`, which owns the other end. What it writes leaves once the tasks that are ready have run: they may
-    /// have more to say.
+    /// Runs `work`, which owns the corked connection. Its writes are flushed after the other ready tasks have run, since they may write
+    /// more.
     ///
     /// # Errors
-    /// The connection broke.
+    ///
+    /// Fails if the connection breaks.
     pub async fn around<T>(self, work: impl Future<Output = T>) -> io::Result<T> {
         let mut work = pin!(work);
         let mut has_yielded = false;
@@ -155,7 +157,7 @@ mod tests {
     const HELD_BYTES: usize = 32 << 10;
 
     #[tokio::test]
-    async fn work_that_waits_or_ends_has_its_writes_sent() {
+    async fn writes_are_flushed_when_the_work_waits_or_ends() {
         let (io, mut peer) = tokio::io::duplex(2);
         let (mut corked, cork) = cork(io, HELD_BYTES);
         let work = async move {
@@ -173,7 +175,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_leaves_before_the_owner_flushes() {
+    async fn nothing_is_sent_before_the_owner_flushes() {
         let (io, mut peer) = tokio::io::duplex(1 << 20);
         let (mut corked, cork) = cork(io, HELD_BYTES);
         for word in ["one ", "two ", "three"] {

@@ -1,7 +1,7 @@
-//! Joins and ends connections without losing their last bytes.
+//! Relays between connections, and closes them without losing their last bytes.
 //!
-//! A closed socket answers whatever still arrives, even a ping, with a reset, and forgets what it has not sent yet. So a connection
-//! is read until its peer ends it. Must not know what the bytes mean.
+//! A closed socket answers any data that still arrives, even a ping, with a reset, and discards what it has not sent yet. A connection is
+//! therefore read until its peer closes it. This module must not know what the bytes mean.
 
 use std::time::Duration;
 
@@ -10,12 +10,12 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-/// How long a slow peer has for the last bytes. kubectl gives up by itself after a minute without a response to its pings.
+/// How long a slow peer is given to read the last bytes. kubectl itself gives up after a minute without a response to its pings.
 const LINGER: Duration = Duration::from_secs(60);
-/// Bytes that are carried at a time.
+/// The size of the buffer with which bytes are relayed.
 const CHUNK_BYTES: usize = 32 << 10;
 
-/// Carries bytes both ways until both sides have ended. If one side breaks, the other still gets all that it had sent.
+/// Relays bytes in both directions until both sides have closed. If one side breaks, the other still receives everything that it had sent.
 pub async fn join(a: impl AsyncRead + AsyncWrite, b: impl AsyncRead + AsyncWrite) {
     let ((from_a, to_a), (from_b, to_b)) = (split(a), split(b));
     let broke = Notify::new();
@@ -30,7 +30,7 @@ pub async fn join(a: impl AsyncRead + AsyncWrite, b: impl AsyncRead + AsyncWrite
     }
 }
 
-/// Reads to the end, also when nothing can be delivered any more.
+/// Copies from `from` to `to`, and keeps reading to the end even if nothing can be delivered any more.
 async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, broke: &Notify) {
     let mut chunk = Vec::with_capacity(CHUNK_BYTES);
     let report = |error: &std::io::Error| {
@@ -49,7 +49,7 @@ async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin,
     let _ = to.shutdown().await.inspect_err(report);
 }
 
-/// After the last message to a peer: throws its messages away until it has ended, too.
+/// Discards a peer's messages until it closes the connection. Call it after sending the last message.
 pub async fn linger(messages: impl Stream) {
     let _ = timeout(LINGER, messages.count()).await;
 }
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_reader_that_keeps_talking_gets_the_last_bytes() -> io::Result<()> {
+    async fn slow_reader_that_keeps_sending_receives_the_last_bytes() -> io::Result<()> {
         for bytes in [1, 5_000, 100_000, 300_000] {
             let (mut client, near) = connection().await?;
             let (far, mut server) = duplex(bytes);
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_peer_that_never_ends_is_given_up() {
+    async fn peer_that_never_closes_is_dropped_after_a_timeout() {
         let begun = Instant::now();
         let (gone, _) = duplex(8);
         let (silent, _open) = duplex(8);

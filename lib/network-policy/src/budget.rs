@@ -9,7 +9,7 @@ use crate::state::{State, Update};
 
 /// The most [entries](Policy::entries) in all policies of one namespace.
 pub const MAX_NAMESPACE_ENTRIES: usize = 100_000;
-/// The name of the policy that stands in for those of a namespace with more. No object can have it.
+/// The name of the deny-all policy that replaces the policies of a namespace over the limit. No real object can have this name.
 const CLOSED: &str = "(too large)";
 
 impl Policy {
@@ -45,8 +45,8 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// Applies the update of a stored object to `state`, and gives what has changed there. `None` if a namespace is within the limit
-    /// again: its policies were not kept, so the caller must start over.
+    /// Applies the update of a stored object to `state`, and returns the resulting changes. Returns `None` if a namespace is back within
+    /// the limit: its policies were not kept, so the caller must start over.
     pub fn apply(&mut self, update: Update, state: &mut State) -> Option<Vec<Update>> {
         let (key, size) = match &update {
             Update::Policy(policy) => (&policy.key, policy.entries()),
@@ -71,7 +71,7 @@ impl Budget {
         Some(updates)
     }
 
-    /// Gives the sum of the policy's namespace.
+    /// Records the size of a policy, and returns the new total of its namespace.
     fn count(&mut self, key: &Key, size: usize) -> usize {
         let before = self.policies.remove(key).unwrap_or(0);
         let sum = self.namespaces.remove(&key.namespace).unwrap_or(0) + size - before;
@@ -83,7 +83,8 @@ impl Budget {
     }
 }
 
-/// The denial comes first, so that no pod is ever without a policy.
+/// Returns the updates that replace a namespace's policies with one that denies everything. The denial comes first, so that no pod is ever
+/// without a policy.
 fn close(namespace: &str, state: &State) -> Vec<Update> {
     let denial = Policy {
         key: Key::new(namespace, CLOSED),
@@ -107,7 +108,7 @@ mod tests {
     use crate::policy::Rule;
 
     #[test]
-    fn only_the_namespace_with_too_many_entries_is_closed() {
+    fn only_the_namespace_with_too_many_entries_is_denied_all_traffic() {
         let (mut budget, mut state) = (Budget::default(), State::default());
         let rule = Rule {
             peers: vec![Peer::Any; MAX_NAMESPACE_ENTRIES / 2],

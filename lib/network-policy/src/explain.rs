@@ -26,7 +26,7 @@ pub struct Connection<'a> {
     pub is_from_own_node: bool,
 }
 
-/// What one end says about a connection.
+/// The verdict of the policies at one end of a connection.
 #[derive(Debug)]
 enum Verdict<'a> {
     /// Policies do not apply, for this reason.
@@ -35,7 +35,7 @@ enum Verdict<'a> {
     Policies(Vec<Finding<'a>>),
 }
 
-/// How each rule of a policy meets a connection.
+/// The result of matching each rule of one policy against a connection.
 #[derive(Debug)]
 struct Finding<'a> {
     policy: &'a Policy,
@@ -67,7 +67,7 @@ impl Verdict<'_> {
     }
 }
 
-/// Both ends must allow a connection. Prints as a report.
+/// The verdicts at both ends of a connection, which must both allow it. It prints as a report.
 #[derive(Debug)]
 pub struct Explanation<'a> {
     connection: Connection<'a>,
@@ -82,7 +82,7 @@ impl Explanation<'_> {
 }
 
 impl State {
-    /// Needs the policies and the namespaces of both ends.
+    /// Explains whether the policies allow a connection. The state must contain the policies and the namespaces of both ends.
     pub fn explain<'a>(&'a self, connection: Connection<'a>) -> Explanation<'a> {
         Explanation {
             connection,

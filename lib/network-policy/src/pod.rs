@@ -55,10 +55,10 @@ pub struct NamedPort {
 pub struct Pod {
     pub key: Key,
     pub uid: String,
-    /// Empty until it is scheduled.
+    /// The name of the pod's node, or empty until it is scheduled.
     pub node: String,
     pub labels: Labels,
-    /// None for a pod in the host's network, or one that has finished: its address may be another pod's by now.
+    /// The pod's addresses. Empty for a pod in the host's network, and for a finished pod, whose address may belong to another pod by now.
     pub ips: Vec<IpAddr>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<NamedPort>,
@@ -81,7 +81,8 @@ impl Pod {
         }
     }
 
-    /// The same at one address. It has the first address of the cluster CIDR too, so that an `ipBlock` for all pods includes it.
+    /// Returns the built-in cluster DNS as a peer at `ip`. It also gets the first address of the cluster CIDR, so that an `ipBlock` for all
+    /// pods includes it.
     pub fn cluster_dns_at(ip: IpAddr, cluster_cidrs: &[ipnet::IpNet]) -> Self {
         let firsts = cluster_cidrs.iter().map(ipnet::IpNet::network);
         let first = firsts.filter(|first| first.is_ipv4() == ip.is_ipv4());
@@ -129,7 +130,7 @@ fn addresses(pod: &core::Pod) -> Vec<IpAddr> {
     ips
 }
 
-/// Those of containers and sidecars.
+/// Returns the named ports of a pod's containers and sidecars.
 fn named_ports(spec: &core::PodSpec) -> Vec<NamedPort> {
     let init = spec.init_containers.iter().flatten();
     let sidecars = init.filter(|one| one.restart_policy.as_deref() == Some("Always"));

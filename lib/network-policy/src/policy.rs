@@ -1,4 +1,4 @@
-//! A NetworkPolicy with its defaults spelled out. What cannot be parsed allows nothing.
+//! A NetworkPolicy with its defaults made explicit. A part that cannot be parsed allows nothing.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::pod::{Key, Pod};
 use crate::selector::Selector;
 
-/// Into or out of the selected pods.
+/// The direction of traffic: into the selected pods (ingress) or out of them (egress).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Direction {
     Ingress,
@@ -37,7 +37,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// By its name in the API, where none means TCP.
+    /// Parses a protocol by its name in the API. `None` as the name means TCP.
     pub fn named(name: Option<&str>) -> Option<Self> {
         match name {
             None | Some("TCP") => Some(Self::Tcp),
@@ -63,7 +63,7 @@ impl fmt::Display for Protocol {
 pub struct Cidr(pub IpNet);
 
 impl Cidr {
-    /// Also with leading zeros, which older objects may have: they are decimal.
+    /// Parses a CIDR. Leading zeros, which older objects may have, are read as decimal.
     fn parse(text: &str) -> Option<Self> {
         let (address, prefix) = text.split_once('/')?;
         let decimal = || {
@@ -95,11 +95,11 @@ impl<'de> Deserialize<'de> for Cidr {
 pub enum Peer {
     /// Every address: the rule names no peers.
     Any,
-    /// `ipBlock`.
+    /// An `ipBlock`: the addresses in `cidr` that are not in `except`.
     Block { cidr: Cidr, except: Vec<Cidr> },
     /// `podSelector` alone: pods of the policy's namespace.
     Pods { namespace: String, pods: Selector },
-    /// `namespaceSelector`, with or without `podSelector`.
+    /// The pods in the namespaces that a `namespaceSelector` selects, optionally restricted by a `podSelector`.
     Namespaces {
         namespaces: Selector,
         pods: Selector,
@@ -111,9 +111,9 @@ pub enum Peer {
 #[serde(rename_all = "camelCase")]
 pub enum Ports {
     All,
-    /// The first and the last; equal for one port.
+    /// An inclusive range of ports. Both ends are equal for a single port.
     Range(u16, u16),
-    /// What the destination pod calls so.
+    /// A named port, which is looked up in the destination pod.
     Named(String),
 }
 
@@ -127,9 +127,9 @@ pub struct Port {
 /// Allows connections with any of `peers` to any of `ports`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Rule {
-    /// Empty: the rule allows nothing. See [`Peer::Any`].
+    /// The allowed peers. An empty list allows nothing; see [`Peer::Any`].
     pub peers: Vec<Peer>,
-    /// Empty: every port and protocol.
+    /// The allowed ports. An empty list allows every port and protocol.
     pub ports: Vec<Port>,
 }
 
@@ -137,20 +137,20 @@ pub struct Rule {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
     pub key: Key,
-    /// The pods of its namespace that it applies to.
+    /// The selector of the pods in the policy's namespace that it applies to.
     pub pods: Selector,
-    /// `None` if it does not isolate in this direction.
+    /// The ingress rules, or `None` if the policy does not restrict ingress.
     pub ingress: Option<Vec<Rule>>,
     pub egress: Option<Vec<Rule>>,
 }
 
 impl Policy {
-    /// Whether it applies to `pod`.
+    /// Returns whether the policy applies to `pod`.
     pub fn selects(&self, pod: &Pod) -> bool {
         pod.key.namespace == self.key.namespace && self.pods.matches(&pod.labels)
     }
 
-    /// What it allows, in the API's order; `None` if it does not isolate in this direction.
+    /// Returns the policy's rules for a direction in the API's order, or `None` if it does not restrict that direction.
     pub fn rules(&self, direction: Direction) -> Option<&[Rule]> {
         match direction {
             Direction::Ingress => self.ingress.as_deref(),

@@ -36,7 +36,7 @@ impl Selector {
         self.0.iter().map(|one| one.values.len().max(1)).sum()
     }
 
-    /// Whether it matches everything.
+    /// Returns whether the selector has no requirements, and so matches everything.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -66,7 +66,7 @@ impl From<&LabelSelector> for Selector {
     }
 }
 
-/// As `kubectl --selector` takes it.
+/// Formats the selector as `kubectl --selector` accepts it.
 impl fmt::Display for Selector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, one) in self.0.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! All that decides what is allowed, and the messages that keep a node's copy of it current.
+//! The state that determines which connections are allowed, and the messages that keep a node's copy of it current.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::pod::{Key, Namespace, Pod};
 use crate::policy::{Peer, Policy};
 
-/// Where masters serve a [`Message`] per line.
+/// The URL path at which masters stream one [`Message`] per line.
 pub const PATH: &str = "/xebec/network-policies";
 
 /// How often a master that has a quorum sends [`Message::Heartbeat`].
@@ -45,7 +45,7 @@ pub struct State {
 }
 
 impl State {
-    /// Returns whether anything changed.
+    /// Applies an update, and returns whether anything changed.
     pub fn apply(&mut self, update: Update) -> bool {
         match update {
             Update::Pod(pod) => put(&mut self.pods, pod.key.clone(), pod),
@@ -90,7 +90,7 @@ impl State {
 }
 
 impl Peer {
-    /// Whether it includes `ip` whatever pod has it.
+    /// Returns whether the peer matches `ip` by address alone. Peers that select pods never do.
     pub fn contains(&self, ip: std::net::IpAddr) -> bool {
         match self {
             Self::Any => true,

@@ -15,7 +15,7 @@ use rustls::{CertificateError, DigitallySignedStruct, SignatureScheme};
 use crate::chain::{TrustedCas, Usage};
 use crate::normalized::{CERTIFICATE_POLICIES, Normalized, with_parsable_key};
 
-/// There is no CA to verify by. The texts are Go's.
+/// The error for a CA bundle without a usable CA. The messages are Go's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CaBundleError {
     #[error("tls: failed to verify certificate: x509: certificate signed by unknown authority")]
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_of_the_bundle_is_good_for_its_names() {
+    fn certificate_in_the_bundle_itself_is_accepted_for_its_names() {
         let mut params = CertificateParams::new(vec!["s.n.svc".to_owned()]).expect("a name");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let own = |params: &CertificateParams| {

@@ -14,7 +14,7 @@ use crate::normalized::{
     BASIC_CONSTRAINTS, CERTIFICATE_POLICIES, EXTENDED_KEY_USAGE, Normalized, OverOriginals,
 };
 
-/// What a peer's certificate must be good for.
+/// The purpose for which a peer's certificate must be valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Usage {
     Server,
@@ -32,7 +32,7 @@ pub struct TrustedCas {
 struct Ca {
     der: CertificateDer<'static>,
     subject: Vec<u8>,
-    /// With this CA alone.
+    /// A root store that contains only this CA.
     anchor: RootCertStore,
 }
 
@@ -41,7 +41,7 @@ fn parse<'a>(der: &'a [u8]) -> Result<X509Certificate<'a>, CertificateError> {
     parsed.map(|(_, certificate)| certificate)
 }
 
-/// The extended key usage of every certificate in a chain limits the leaf.
+/// Checks that a certificate's extended key usage allows `usage`. Every certificate in a chain restricts the leaf in this way.
 fn check_usage(certificate: &X509Certificate<'_>, usage: Usage) -> Result<(), CertificateError> {
     let permits = match certificate.extended_key_usage() {
         Ok(None) => true,
@@ -54,7 +54,7 @@ fn check_usage(certificate: &X509Certificate<'_>, usage: Usage) -> Result<(), Ce
         .ok_or(CertificateError::InvalidPurpose)
 }
 
-/// Only a certificate of version 1 may sign others without saying that it is a CA's.
+/// Returns whether a certificate may sign others. Only a version 1 certificate may do so without being marked as a CA.
 fn may_sign(certificate: &X509Certificate<'_>) -> bool {
     let is_ca = certificate.is_ca() || certificate.version() == X509Version::V1;
     let usage = certificate.key_usage();
@@ -62,7 +62,7 @@ fn may_sign(certificate: &X509Certificate<'_>) -> bool {
 }
 
 impl TrustedCas {
-    /// Certificates that cannot be parsed are left out.
+    /// Creates the set of trusted CAs, skipping certificates that cannot be parsed.
     pub fn new<'a>(cas: impl IntoIterator<Item = CertificateDer<'a>>) -> Self {
         let cas = cas.into_iter().filter_map(|der| {
             let (der, mut anchor) = (der.into_owned(), RootCertStore::empty());
@@ -80,7 +80,7 @@ impl TrustedCas {
         }
     }
 
-    /// Trusts the CAs at any time, so that a wrong clock or an expired CA does not lock a cluster's administrators out.
+    /// Ignores the validity period of the CAs, so that a wrong clock or an expired CA does not lock a cluster's administrators out.
     #[must_use]
     pub fn at_any_time(mut self) -> Self {
         self.checks_validity = false;
@@ -100,10 +100,11 @@ impl TrustedCas {
         self.cas.iter().any(|ca| ca.der == *certificate)
     }
 
-    /// Verifies everything but the leaf's names. A leaf that is itself trusted needs no issuer.
+    /// Verifies everything about a chain except the leaf's names. A leaf that is itself trusted needs no issuer.
     ///
     /// # Errors
-    /// Why the chain is not trusted.
+    ///
+    /// Returns the reason why the chain is not trusted.
     pub fn verify(
         &self,
         leaf: &CertificateDer<'_>,
@@ -202,7 +203,7 @@ fn is_of_another_ca(error: &Error) -> bool {
     )
 }
 
-/// What webpki checks of other certificates, but not of a trusted one.
+/// Applies to a trusted certificate the checks that webpki makes only on other certificates, such as validity and critical extensions.
 fn check_trusted(
     certificate: &X509Certificate<'_>,
     usage: Usage,

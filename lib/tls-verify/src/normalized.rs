@@ -9,7 +9,7 @@ use rustls::pki_types::{
 use x509_parser::asn1_rs::{Any, FromDer};
 
 const SEQUENCE: u8 = 0x30;
-/// The tags of two fields of a `TBSCertificate`.
+/// The DER tag of the `version` field of a `TBSCertificate`.
 const VERSION: u8 = 0xa0;
 const EXTENSIONS: u8 = 0xa3;
 const VERSION_3: &[u8] = &[VERSION, 3, 0x02, 1, 2];
@@ -20,11 +20,11 @@ pub(super) const BASIC_CONSTRAINTS: ExtensionId = 19;
 pub(super) const CERTIFICATE_POLICIES: ExtensionId = 32;
 pub(super) const EXTENDED_KEY_USAGE: ExtensionId = 37;
 
-/// See the module.
+/// A copy of a certificate in a form that webpki accepts wherever Go accepts the original.
 #[derive(Debug)]
 pub(super) struct Normalized<'a> {
     pub(super) copy: CertificateDer<'static>,
-    /// The part that the issuer has signed, and what stands for it in the copy.
+    /// The part of the original certificate that the issuer has signed.
     signed: &'a [u8],
     signed_copy: Vec<u8>,
 }
@@ -57,7 +57,7 @@ fn encode(tag: u8, members: &[&[u8]]) -> Vec<u8> {
 }
 
 impl<'a> Normalized<'a> {
-    /// None for what is no certificate.
+    /// Creates the normalized copy, leaving out the extensions in `without`. Returns `None` if `original` is not a certificate.
     pub(super) fn new(original: &'a [u8], without: &[ExtensionId]) -> Option<Self> {
         let [signed, algorithm, signature] = members(original)?[..] else {
             return None;
@@ -91,7 +91,7 @@ impl<'a> Normalized<'a> {
     }
 }
 
-/// For the signature of a handshake, which needs only the key.
+/// Returns the certificate in a form from which webpki can parse the key, which is all that verifying a handshake's signature needs.
 pub(super) fn with_parsable_key<'a>(certificate: &'a CertificateDer<'a>) -> CertificateDer<'a> {
     let all = Vec::from_iter(0..=ExtensionId::MAX);
     let normalized = Normalized::new(certificate, &all);
@@ -101,7 +101,7 @@ pub(super) fn with_parsable_key<'a>(certificate: &'a CertificateDer<'a>) -> Cert
     )
 }
 
-/// Asked about a copy, it verifies the original.
+/// A signature algorithm that, given a normalized copy of a certificate, verifies the signature over the original.
 #[derive(Debug)]
 pub(super) struct OverOriginals<'a> {
     pub(super) algorithm: &'static dyn SignatureVerificationAlgorithm,

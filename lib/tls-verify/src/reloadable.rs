@@ -18,7 +18,7 @@ impl ReloadableCaVerifier {
         Ok(Self(Arc::new(ArcSwap::new(server_verifier(cas)?))))
     }
 
-    /// New connections are verified by these.
+    /// Replaces the CAs with which new connections are verified.
     pub fn replace(&self, cas: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
         self.0.store(server_verifier(cas)?);
         Ok(())

@@ -13,7 +13,8 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use crate::normalized::with_parsable_key;
 
-/// Accepts no client certificate, or any whose key the peer has. The server must verify the chain before it trusts the subject.
+/// A verifier that accepts a client without a certificate, or with any certificate whose key it has. The server must verify the chain
+/// before it trusts the subject.
 #[derive(Debug)]
 pub struct RequestClientCert {
     algorithms: WebPkiSupportedAlgorithms,
@@ -21,7 +22,7 @@ pub struct RequestClientCert {
 }
 
 impl RequestClientCert {
-    /// `hints` are the subjects of the CAs whose certificates clients should send.
+    /// Creates the verifier. `hints` are the subjects of the CAs whose certificates clients should send.
     pub fn new(hints: Vec<DistinguishedName>) -> Self {
         let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
         Self { algorithms, hints }

@@ -19,7 +19,7 @@ pub struct SkipVerify {
 }
 
 impl SkipVerify {
-    /// The server must still prove that it has the certificate's key.
+    /// Creates a verifier that accepts any certificate, but still requires the server to prove that it has the key.
     pub fn certificate() -> Self {
         Self {
             algorithms: aws_lc_rs::default_provider().signature_verification_algorithms,
@@ -27,8 +27,8 @@ impl SkipVerify {
         }
     }
 
-    /// Does not even parse the certificate: servers use some that rustls cannot (unknown critical extensions, short keys), and a key that
-    /// is not verified proves nothing.
+    /// Creates a verifier that skips the handshake's signature too, and does not parse the certificate. Some servers use certificates that
+    /// rustls cannot parse (unknown critical extensions, short keys), and an unverified key proves nothing anyway.
     pub fn certificate_and_signature() -> Self {
         Self {
             skip_signature: true,

@@ -14,7 +14,7 @@ use super::{Effect, Given, Notice, Row, Syntax, unknown};
 pub const DEFAULT_FOLDER: &str = "/etc/xebec/kubelet.conf.d";
 const KIND: &str = "KubeletConfiguration";
 const API_VERSION: &str = "kubelet.config.k8s.io/v1beta1";
-/// The kubelet takes 0 in these for the default, and kubeadm writes it.
+/// The fields in which the kubelet treats 0 as the default. kubeadm writes 0 into them.
 const ZERO_IS_DEFAULT: [&str; 5] = [
     "cpuManagerReconcilePeriod",
     "evictionPressureTransitionPeriod",
@@ -30,7 +30,7 @@ struct Field {
     file: PathBuf,
 }
 
-/// What the files say. Only the default folder may be missing.
+/// Returns the settings of the configuration file and the drop-in files. Only the default drop-in folder may be missing.
 pub(super) fn read(
     file: Option<&Path>,
     folder: Option<&Path>,
@@ -48,7 +48,7 @@ pub(super) fn read(
     Ok(given)
 }
 
-/// As with the kubelet, an unknown field is skipped. `ignored` gets a sentence for each.
+/// Reads and merges the files. As with the kubelet, an unknown field is skipped, and `ignored` gets a sentence for each.
 pub(super) fn read_all(files: &[PathBuf], ignored: &mut Vec<String>) -> Result<Vec<Given>> {
     let mut fields = Vec::new();
     for file in files {
@@ -86,7 +86,8 @@ pub(super) fn add_drop_ins(
     Ok(())
 }
 
-/// The fields of the KubeletConfiguration. It may be among other documents, as for `kubeadm init`, or saved from `/configz`.
+/// Returns the fields of the KubeletConfiguration in `text`. It may be one of several documents, as for `kubeadm init`, or have been saved
+/// from `/configz`.
 fn document(text: &str) -> Result<Map<String, Value>> {
     let (mut found, mut others) = (Vec::new(), Vec::new());
     for part in documents(text) {
@@ -116,7 +117,8 @@ fn document(text: &str) -> Result<Map<String, Value>> {
     Ok(fields)
 }
 
-/// Each with empty lines in place of those before it, so that errors name the file's lines.
+/// Splits YAML text into its documents. Each is preceded by empty lines in place of the earlier documents, so that errors give the file's
+/// line numbers.
 fn documents(text: &str) -> Vec<String> {
     let mut all = vec![String::new()];
     for (number, line) in text.lines().enumerate() {
@@ -172,7 +174,7 @@ fn merge(
 }
 
 impl Field {
-    /// None if the value asks for the default.
+    /// Converts the field to a given value, or returns `None` if the value requests the default.
     fn given(&self) -> Result<Option<Given>> {
         let Self { row, value, file } = self;
         let source = format!("{} in {}", row.field, file.display());

@@ -56,7 +56,8 @@ impl Flag {
     }
 }
 
-/// The one value of a flag for which the configuration file has a list or a map. None if it is no such flag.
+/// Converts a list or a map from the configuration file to the single text value of `flag`. Returns `None` if the flag does not take such a
+/// value.
 pub fn list_text(flag: &str, value: &Value) -> Option<Result<String>> {
     let row = Row::all().find(|row| !flag.is_empty() && row.own_flag() == flag)?;
     let is_whole = match row.syntax {

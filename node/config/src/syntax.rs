@@ -10,17 +10,17 @@ pub enum Syntax {
     Number,
     Switch,
     Duration,
-    /// `a,b`; a list.
+    /// `a,b` in a flag, and a list in a file.
     List,
-    /// `a=1,b=2` with this sign; a map.
+    /// `a=1,b=2` in a flag, with this character between key and value, and a map in a file.
     Pairs(char),
-    /// Pairs to which each source adds.
+    /// Key-value pairs that accumulate across all sources.
     Labels,
-    /// `KEY=VALUE:EFFECT,…`; a list of objects.
+    /// `KEY=VALUE:EFFECT,…` in a flag, and a list of objects in a file.
     Taints,
-    /// `PRIORITY=SECONDS,…`; a list of objects.
+    /// `PRIORITY=SECONDS,…` in a flag, and a list of objects in a file.
     Priorities,
-    /// Not read, only compared with nothing.
+    /// A value of any form, which is not parsed, but only checked for being empty.
     Any,
 }
 
@@ -118,13 +118,13 @@ fn scalar(value: &Value) -> Result<String> {
     })
 }
 
-/// What is between commas.
+/// Returns the comma-separated items of `text`.
 pub(super) fn items(text: &str) -> impl Iterator<Item = &str> {
     let all = text.split(',').map(str::trim);
     all.filter(|item| !item.is_empty())
 }
 
-/// Keys with their values; none for an item that lacks the sign.
+/// Returns the key and the value of each item. The value is `None` for an item that lacks the separator `sign`.
 pub(super) fn pairs(text: &str, sign: char) -> impl Iterator<Item = (&str, Option<&str>)> {
     items(text).map(move |item| match item.split_once(sign) {
         Some((key, value)) => (key.trim(), Some(value.trim())),
@@ -132,7 +132,7 @@ pub(super) fn pairs(text: &str, sign: char) -> impl Iterator<Item = (&str, Optio
     })
 }
 
-/// The pairs of both; those of `later` replace others of their keys.
+/// Merges two lists of pairs. A pair in `later` replaces an earlier pair with the same key.
 pub(super) fn merge_pairs(earlier: &str, later: &str, sign: char) -> String {
     let stays = |item: &&str| {
         let key = item.split(sign).next().unwrap_or_default().trim();

@@ -28,7 +28,7 @@ const VERIFICATION: [(&str, bool); 2] =
     [("NeverVerifyPreloadedImages", true), ("NeverVerify", false)];
 const PROVIDERS: [(&str, bool); 2] = [("external", true), ("", false)];
 
-/// The setting at this place of `Settings`, with the function that parses it and the one that prints it.
+/// Builds the accessor for the setting at this field path of `Settings`, from the function that parses it and the function that prints it.
 macro_rules! at {
     ($($place:ident).+, $parse:expr, $print:expr) => {
         Access {
@@ -42,12 +42,12 @@ macro_rules! at {
     };
 }
 
-/// Gives a closure the type of its argument.
+/// Calls `print` on `value`. It exists so that the type of the closure's argument is inferred.
 fn print<'a, T>(value: &'a T, print: impl Fn(&'a T) -> String) -> String {
     print(value)
 }
 
-/// `names`: the field of a KubeletConfiguration, the kubelet's flag, and Xebec's flag.
+/// Creates the row of a setting. `names` are the field of a KubeletConfiguration, the kubelet's flag, and Xebec's flag.
 const fn row(
     names: [&'static str; 3],
     syntax: Syntax,
@@ -68,7 +68,7 @@ const fn row(
     }
 }
 
-/// For a flag that Xebec names as the kubelet does.
+/// Returns the names of a setting whose flag has the same name in Xebec as in the kubelet.
 const fn same(field: &'static str, flag: &'static str) -> [&'static str; 3] {
     [field, flag, flag]
 }

@@ -15,7 +15,8 @@ pub struct Translated {
     pub unsupported: Vec<String>,
 }
 
-/// `arguments` are the names and values of the kubelet's flags. `files` are read before those that the flags name.
+/// Translates a kubelet's settings into Xebec's flags. `arguments` are the names and values of the kubelet's flags. `files` are read before
+/// the files that the flags name.
 pub fn translate(
     arguments: &[(String, String)],
     mut files: Vec<PathBuf>,

@@ -1,6 +1,6 @@
-//! The other fields and flags of the kubelet 1.36: why each is not needed, or what to do instead.
+//! The remaining fields and flags of the kubelet 1.36: why each is not needed, or what to do instead.
 //!
-//! As k3s starts with them, so does Xebec, with a warning. Only one that would be unsafe to ignore is refused.
+//! k3s starts with them, and so does Xebec, with a warning. Only a setting that would be unsafe to ignore is rejected.
 
 use super::{Effect, Otherwise, Row, Syntax};
 
@@ -27,7 +27,7 @@ const fn only(
     }
 }
 
-/// As [`only`], but other values end the start.
+/// Creates a row like [`only`], but any other value fails the start.
 const fn strict(
     field: &'static str,
     flag: &'static str,

@@ -15,7 +15,7 @@ use node_core::thresholds::Signal;
 use super::LabelRules;
 use super::syntax::{items, pairs};
 
-/// Linux has no more.
+/// The maximum number of CPUs that Linux supports.
 const MAX_CPUS: u32 = 8192;
 const RESOURCES: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "pid"];
 const FULL_CORES: &str = "full-pcpus-only";
@@ -52,7 +52,7 @@ where
     number.with_context(|| format!("{text:?} is no whole number from {least} to {most}"))
 }
 
-/// None for a negative number.
+/// Parses a limit. A negative number means no limit, and gives `None`.
 pub(super) fn limit(text: &str) -> Result<Option<u64>> {
     Ok(u64::try_from(number(text, i64::MIN..=i64::MAX)?).ok())
 }
@@ -61,7 +61,7 @@ pub(super) fn limit_text(limit: Option<u64>) -> String {
     limit.map_or_else(|| "-1".into(), |limit| limit.to_string())
 }
 
-/// A truth value as Go or YAML reads it.
+/// Parses a boolean in the syntax of Go or YAML.
 pub fn switch(text: &str) -> Result<bool> {
     match text.to_lowercase().as_str() {
         "true" | "t" | "yes" | "y" | "on" | "1" => Ok(true),
@@ -70,7 +70,7 @@ pub fn switch(text: &str) -> Result<bool> {
     }
 }
 
-/// One of the named values, in any case.
+/// Parses one of the named values, ignoring case.
 pub(super) fn choice<T: Copy>(text: &str, all: &[(&str, T)]) -> Result<T> {
     let found = all.iter().find(|(name, _)| name.eq_ignore_ascii_case(text));
     let names = all.iter().map(|(name, _)| format!("{name:?}"));
@@ -114,7 +114,7 @@ pub(super) fn size_text(bytes: &u64) -> String {
     Quantity::from_integer(bytes, QuantityFormat::BinarySi).to_string()
 }
 
-/// Absolute, because other processes read it. None if it is empty.
+/// Parses a path and makes it absolute, because other processes read it. Returns `None` if `text` is empty.
 pub(super) fn path(text: &str) -> Result<Option<PathBuf>> {
     let path = (!text.is_empty()).then(|| std::path::absolute(text));
     Ok(path.transpose()?)
@@ -191,7 +191,7 @@ pub(super) fn priorities(text: &str) -> Result<Vec<PriorityGracePeriod>> {
     all.collect()
 }
 
-/// Linux' list format: `0-3,8`.
+/// Parses a CPU list in Linux's format, such as `0-3,8`.
 pub(super) fn cpus(text: &str) -> Result<Vec<u32>> {
     let mut all = BTreeSet::new();
     for item in items(text) {
@@ -248,7 +248,7 @@ pub(super) fn add_labels(
     Ok(())
 }
 
-/// A later taint replaces one with its key and effect.
+/// Parses taints and adds them to `taints`. A later taint replaces one with the same key and effect.
 pub(super) fn add_taints(
     taints: &mut Vec<NodeTaint>,
     text: &str,

@@ -8,7 +8,7 @@ use serde::de::{
 };
 use serde_json::{Map, Value};
 
-/// A YAML or JSON document whose numbers and truth values are text, as they were written.
+/// Parses a YAML or JSON document, and keeps its numbers and booleans as the strings that were written.
 pub fn scalars_as_text(text: &str) -> Result<Value> {
     Ok(parse(text)?.1)
 }
@@ -27,14 +27,15 @@ pub fn parse(text: &str) -> Result<(Value, Value)> {
     Ok((typed, written))
 }
 
-/// Reads `text` again, of which YAML made `typed`, with every number and truth value as a string.
+/// Parses `text` again, guided by its earlier parse `typed`, and keeps every number and boolean as the string that was written.
 fn as_written(text: &str, typed: &Value) -> Result<Value, serde_saphyr::Error> {
     serde_saphyr::with_deserializer_from_str(text, |document| {
         TypedSeed(typed).deserialize(document)
     })
 }
 
-/// The parser gives a scalar's text only to a caller who knows that a scalar comes.
+/// A deserialization seed that follows an already parsed value. The parser gives a scalar's text only to a caller that knows that a scalar
+/// comes next.
 struct TypedSeed<'a>(&'a Value);
 
 impl<'de> DeserializeSeed<'de> for TypedSeed<'_> {

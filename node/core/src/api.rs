@@ -1,7 +1,7 @@
 //! The client of the Kubernetes API: HTTP/2 connections over mutual TLS, to whichever server responds.
 //!
-//! It is here so that losing a master is a reconnect and not an error of everything that talks to it. It must not know what
-//! is asked. The list of servers lives in the connector: a connection that dies is opened again at the next server.
+//! Losing a master causes a reconnect here, and not an error in every caller. This module must not know what is requested. The connector
+//! holds the list of servers, and reopens a dead connection at the next server.
 
 mod connector;
 mod pool;
@@ -24,10 +24,10 @@ pub use servers::Servers;
 
 /// How long any request waits for the head of its response: longer than an admission webhook may take.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(35);
-/// The same for the calls that keep the node alive, as the kubelet's.
+/// The timeout of the calls that keep the node alive, which is the same as the kubelet's.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How `EMFILE` and `ENFILE` read. The connector joins the errors of all servers into one text.
+/// The error text of `EMFILE` and `ENFILE`. It is matched as text, because the connector joins the errors of all servers into one string.
 const NO_DESCRIPTORS: &str = "Too many open files";
 const NO_DESCRIPTORS_FIX: &str = "raise LimitNOFILE of the agent's service, or fs.file-max";
 
@@ -41,9 +41,9 @@ pub fn check(health: &Health) -> Check {
 
 /// The clients of a running agent.
 pub struct Clients {
-    /// For everything but heartbeats.
+    /// The client for all requests except heartbeats.
     pub general: kube::Client,
-    /// For the node's Lease and status. It has a connection of its own, so that no other request can delay them.
+    /// The client for the node's Lease and status. It has its own connection, so that no other request can delay them.
     pub heartbeat: kube::Client,
     pub servers: Servers,
 }
@@ -89,7 +89,8 @@ struct Checks {
 }
 
 impl Checks {
-    /// While heartbeats fail too, their check has the cause.
+    /// Fails the health check of requests after a request timed out. It does nothing while heartbeats fail too, because their check then
+    /// reports the cause.
     fn timed_out(&self, request: &str) {
         if self.heartbeats.passes() {
             self.requests.fail(format_args!(
@@ -106,7 +107,8 @@ impl Checks {
     }
 }
 
-/// It repeats no request that a master may have seen, unlike the clients that kube builds from a `Config`.
+/// Builds a client on the connection pool. Unlike the clients that kube builds from a `Config`, it never retries a request that a master
+/// may have received.
 fn pooled(connector: Connector, checks: Option<Checks>) -> kube::Client {
     let pool = Arc::new(Pool::new(move || connector.clone().connect()));
     let service = tower::service_fn(move |request: http::Request<Body>| {
@@ -128,7 +130,7 @@ fn pooled(connector: Connector, checks: Option<Checks>) -> kube::Client {
     builder.with_layer(&base).build()
 }
 
-/// Gives a call less time than others have.
+/// Runs a call with the heartbeat timeout, which is shorter than that of other requests.
 pub async fn with_heartbeat_timeout<T>(
     call: impl Future<Output = kube::Result<T>>,
 ) -> kube::Result<T> {
@@ -137,7 +139,7 @@ pub async fn with_heartbeat_timeout<T>(
     outcome.map_err(late)?
 }
 
-/// Fails the check with the fix that suits the error of a request for `what`.
+/// Fails the check for a failed request for `what`, with advice that suits the error.
 pub fn report(check: &Check, what: &str, error: &kube::Error) {
     let cause = message(error);
     // rustls reports these only as text, once they have passed through hyper.
@@ -163,7 +165,7 @@ pub fn report(check: &Check, what: &str, error: &kube::Error) {
     }
 }
 
-/// The status code, where the API answered.
+/// Returns the HTTP status code of an error, if the API server responded.
 pub fn code(error: &kube::Error) -> Option<u16> {
     match error {
         kube::Error::Api(status) => Some(status.code),
@@ -176,12 +178,12 @@ pub fn is_not_found(error: &kube::Error) -> bool {
     code(error) == Some(404)
 }
 
-/// Whether the API said that somebody else was faster.
+/// Returns whether the API server responded with a conflict.
 pub fn is_conflict(error: &kube::Error) -> bool {
     code(error) == Some(409)
 }
 
-/// The API's own words where it answered, the transport's where it did not.
+/// Returns the API server's error message if it responded, and otherwise the transport's.
 pub fn message(error: &kube::Error) -> String {
     if let kube::Error::Api(status) = error {
         return status.message.clone();

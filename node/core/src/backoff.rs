@@ -1,5 +1,5 @@
-//! Exponential backoff in the kubelet's terms: doubled at each failure, forgotten after a long quiet time. Pure: the clock is
-//! handed in.
+//! Exponential backoff as in the kubelet: the delay doubles with each failure, and is reset after a long time without one. Pure: the time
+//! is passed in.
 //!
 //! Upstream: `staging/src/k8s.io/client-go/util/flowcontrol/backoff.go`.
 
@@ -19,7 +19,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The backoff after one more start or try at `now`, for an event (a container's end) at `event`.
+    /// Returns the backoff after another attempt at `now`. `event` is the time of the failure that caused it, such as a container's exit.
     pub fn next(previous: Option<Backoff>, event: Timestamp, now: Timestamp) -> Backoff {
         let delay = match previous {
             Some(b) if !b.expired(event) => (b.delay * 2).min(MAX),
@@ -31,7 +31,7 @@ impl Backoff {
         }
     }
 
-    /// Until when to hold back after an event at `event`; None if it need not be held back.
+    /// Returns the time until which to wait after a failure at `event`, or `None` if no wait is needed.
     pub fn until(&self, event: Timestamp, now: Timestamp) -> Option<Timestamp> {
         // An event in the future means that the clock was set back.
         if self.expired(event) || event > now + INITIAL {
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn doubles_to_five_minutes_and_is_forgotten_after_ten() {
+    fn backoff_doubles_up_to_five_minutes_and_resets_after_ten() {
         let mut backoff = Backoff::next(None, at(0), at(0));
         let mut seen = vec![format_duration(backoff.delay())];
         for i in 1..7 {
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn holds_back_from_the_event_on() {
+    fn backoff_delay_counts_from_the_time_of_the_failure() {
         let backoff = Backoff::next(None, at(0), at(100));
         assert_eq!(backoff.until(at(105), at(106)), Some(at(115)));
         assert_eq!(backoff.until(at(105), at(115)), None);

@@ -33,9 +33,9 @@ pub const DEFAULT_PROXY_HEALTHZ_PORT: u16 = 10256;
 /// PEM data, or a file that holds it. A file is read again whenever it is used, so a renewed certificate needs no restart.
 #[derive(Clone)]
 pub enum Pem {
-    /// Read from this path.
+    /// The path of a file that holds the PEM data.
     Path(PathBuf),
-    /// The text itself.
+    /// The PEM text itself.
     Inline(String),
 }
 
@@ -100,53 +100,55 @@ pub struct AgentConfig {
     pub servers: Vec<String>,
     /// The cluster's CA, that signs the API servers' certificates.
     pub server_ca: Pem,
-    /// Who the agent is to the API (`system:node:NAME` in `system:nodes`).
+    /// The certificate and key with which the agent authenticates to the API (`system:node:NAME` in `system:nodes`).
     pub client_identity: Identity,
     /// The certificate of the listener on `kubelet_port`.
     pub serving_identity: Identity,
-    /// The CA of those who may authenticate to that listener by certificate.
+    /// The CA of the client certificates that the listener on `kubelet_port` accepts.
     pub client_ca: Pem,
     /// The Node object's name.
     pub node_name: String,
     /// The node's primary InternalIP; other nodes and the API server reach it there.
     pub node_ip: IpAddr,
-    /// Its InternalIPs: `node_ip`, then at most one of the other family.
+    /// The node's InternalIPs: `node_ip`, then at most one address of the other family.
     pub node_ips: Vec<IpAddr>,
-    /// Finds the machine's address of the other family than the given one's. It becomes an InternalIP if the cluster has that family.
+    /// A function that finds the machine's address of the other IP family than the given address. The result becomes an InternalIP if the
+    /// cluster has that family.
     pub second_address: fn(IpAddr) -> Option<IpAddr>,
-    /// The API server's rules, which this crate does not know.
+    /// The function that applies the API server's decoding, defaulting and validation to a static pod. This crate does not know those
+    /// rules.
     pub read_static_pod: ReadStaticPod,
     /// The cluster's settings, on a master. They override the fields here; a node that joined by a token reads them from the API.
     pub settings: Option<watch::Receiver<ClusterSettings>>,
-    /// Its ExternalIPs.
+    /// The node's ExternalIPs.
     pub node_external_ips: Vec<IpAddr>,
     /// The interface towards other nodes, if it is not that of the node's address.
     pub interface: Option<String>,
-    /// The file that names the resolvers of other names, if it is not the host's.
+    /// The file that lists the resolvers for names outside the cluster, if it is not the host's.
     pub resolv_conf: Option<PathBuf>,
     /// `DATA_DIR/agent`: pods' volumes, the runtime's state, image archives.
     pub data_dir: PathBuf,
     /// `unix:///path` of a CRI runtime. None: the agent starts and supervises its own containerd.
     pub container_runtime_endpoint: Option<String>,
-    /// TLS listener for the API server.
+    /// The port of the TLS listener that the API server connects to.
     pub kubelet_port: u16,
-    /// Loopback health listener; 0 turns it off.
+    /// The port of the loopback health listener. 0 turns it off.
     pub healthz_port: u16,
-    /// Plain HTTP listener for reading without an account; 0 turns it off.
+    /// The port of the plain HTTP listener for unauthenticated reads. 0 turns it off.
     pub read_only_port: u16,
-    /// Plain HTTP listener for the metrics of containers; 0 turns it off.
+    /// The port of the plain HTTP listener for container metrics. 0 turns it off.
     pub cadvisor_port: u16,
-    /// Plain HTTP listener for the service proxy's health; 0 turns it off.
+    /// The port of the plain HTTP listener for the service proxy's health. 0 turns it off.
     pub proxy_healthz_port: u16,
     /// Where the service proxy serves `/metrics` and `/proxyMode`.
     pub proxy_metrics_address: Option<SocketAddr>,
-    /// What pods get as nameservers.
+    /// The nameservers that pods get.
     pub cluster_dns: Vec<IpAddr>,
     /// DNS suffix of services and pods.
     pub cluster_domain: String,
-    /// Addresses of all pods, the primary family first.
+    /// The address ranges of all pods, the primary family first.
     pub cluster_cidrs: Vec<IpNet>,
-    /// Addresses of all Services, the primary family first.
+    /// The address ranges of all Services, the primary family first.
     pub service_cidrs: Vec<IpNet>,
     /// How packets reach the pods of other nodes.
     pub backend: Backend,
@@ -160,7 +162,7 @@ pub struct AgentConfig {
     pub load_balancer: bool,
     /// Which firewall the service proxy writes.
     pub proxy_mode: ProxyMode,
-    /// What a kubelet can be told too.
+    /// The settings that the agent has in common with a kubelet.
     pub kubelet: KubeletConfig,
     /// The container runtime and its registries.
     pub runtime: RuntimeConfig,
@@ -170,13 +172,13 @@ pub struct AgentConfig {
     pub configz: serde_json::Map<String, serde_json::Value>,
     /// The sysctls that pods may set besides the safe ones.
     pub allowed_unsafe_sysctls: UnsafeSysctls,
-    /// Ends replaceable pods when no master can be reached for as long as the cluster waits before it replaces them.
+    /// Whether to stop replaceable pods when no master has been reachable for as long as the cluster waits before it replaces them.
     pub self_fence: bool,
-    /// With `--offline-start`: the key of the objects that are stored on disk, from which pods start after a reboot without a master.
+    /// The key file for the objects that `--offline-start` stores on disk, from which pods start after a reboot without a master.
     pub offline_key_file: Option<PathBuf>,
     /// Whether no master has responded for a while. The agent sets it.
     pub offline: tokio::sync::watch::Sender<bool>,
-    /// Where the agent's parts report; `/healthz` shows it.
+    /// The health checks to which the agent's parts report. `/healthz` shows them.
     pub health: Health,
     /// Whether the machine is shutting down.
     pub shutdown: crate::shutdown::Shutdown,

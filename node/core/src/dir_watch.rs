@@ -13,10 +13,10 @@ use tokio::io::unix::AsyncFd;
 /// Space for several events; each needs at most 16 bytes and a file name.
 const BUFFER_BYTES: usize = 4096;
 
-/// What has changed since the last look.
+/// The changes in a watched directory since they were last read.
 #[derive(Debug, Default)]
 pub struct Changes {
-    /// The names of the files concerned.
+    /// The names of the files that changed.
     pub names: Vec<String>,
     /// Whether the kernel dropped events: anything may have changed.
     pub overflow: bool,

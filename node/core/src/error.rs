@@ -1,26 +1,27 @@
-//! Why an agent could not start or had to stop. Faults of single pods are no agent errors: they become events and status.
+//! The errors with which an agent fails to start or has to stop. Failures of single pods are not agent errors: they are reported in Events
+//! and in the pod's status.
 
 use std::path::PathBuf;
 
 /// An error that ends the agent.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
-    /// The list of API servers is empty or an entry is no `https://HOST:PORT`.
+    /// The list of API servers is empty, or an entry is not of the form `https://HOST:PORT`.
     #[error("API server address {0:?} is not of the form https://HOST:PORT")]
     ServerAddress(String),
     /// A certificate or key cannot be read or does not fit.
     #[error("TLS identity: {what}: {source}")]
     Identity {
-        /// Which part of the identity.
+        /// The part of the identity that cannot be used.
         what: &'static str,
-        /// Why it cannot be used.
+        /// The reason why the certificate or key cannot be used.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// A file or directory of the agent's own.
+    /// An operation on one of the agent's own files or directories failed.
     #[error("{path}: {source}", path = path.display())]
     Io {
-        /// What was touched.
+        /// The path of the file or directory.
         path: PathBuf,
         /// The underlying error.
         #[source]
@@ -32,9 +33,9 @@ pub enum AgentError {
     /// The container runtime cannot be set up.
     #[error("container runtime {endpoint}: {source}")]
     Runtime {
-        /// The endpoint asked for.
+        /// The endpoint of the container runtime that was requested.
         endpoint: String,
-        /// Why it cannot be used.
+        /// The reason why the certificate or key cannot be used.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
@@ -55,7 +56,7 @@ pub enum AgentError {
     },
 }
 
-/// The Node of this name is another machine's.
+/// The error that the Node with this name belongs to another machine.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error(
     "the Node {0:?} belongs to another machine: give this one a name of its own with --node-name, or, if that machine is \
@@ -70,7 +71,7 @@ impl AgentError {
         move |source| AgentError::Io { path, source }
     }
 
-    /// Says of which directory the volumes cannot be used.
+    /// Returns a function that wraps a gRPC error with the path of the directory whose volumes cannot be used.
     pub fn volumes(path: &std::path::Path) -> impl FnOnce(tonic::Status) -> AgentError {
         let failed = AgentError::io(path);
         move |status| failed(std::io::Error::other(status.message().to_string()))

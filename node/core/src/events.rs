@@ -1,6 +1,7 @@
-//! Kubernetes Events about pods and the node: the objects' references, and the agent's sink for `event_recorder`.
+//! Kubernetes Events about pods and the node: the object references, and the agent's sink for `event_recorder`.
 //!
-//! It is here so that no worker waits for the API to say something. It must not know why something is said.
+//! Events are sent in the background, so no worker waits for the API server to record one. This module must not know why an Event is
+//! recorded.
 //!
 //! Upstream: `staging/src/k8s.io/client-go/tools/record`, `pkg/kubelet/events`.
 
@@ -19,15 +20,16 @@ use crate::{api, spec};
 
 /// The delay between two tries to write an Event, as the kubelet's.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
-/// Each write waits for a round trip and a master's disk. One at a time, Events fall far behind the statuses when many pods change.
+/// The number of Events that are written concurrently. Each write waits for a round trip and a master's disk, so serial writes fall far
+/// behind the pod statuses when many pods change.
 const CONCURRENT_WRITES: usize = 8;
 
-/// Says things about objects of the API.
+/// Records Kubernetes Events about API objects.
 #[derive(Clone)]
 pub struct Recorder(Option<event_recorder::Recorder>);
 
 impl Recorder {
-    /// A recorder, and the task that sends what it records, as `host`.
+    /// Creates a recorder with `host` as the source of its Events, and starts the task that sends them.
     pub fn start(client: kube::Client, host: &str, tasks: &Tasks) -> Recorder {
         let options = Options {
             component: "kubelet",
@@ -52,7 +54,7 @@ impl Recorder {
         }
     }
 
-    /// Says something normal about a pod, or one of its containers.
+    /// Records a Normal Event about a pod, or one of its containers.
     pub fn normal(
         &self,
         pod: &Pod,
@@ -64,7 +66,7 @@ impl Recorder {
         self.push(occurrence(about, false, reason.into(), message.into()));
     }
 
-    /// Warns about a pod, or one of its containers.
+    /// Records a Warning Event about a pod, or one of its containers.
     pub fn warning(
         &self,
         pod: &Pod,
@@ -76,7 +78,7 @@ impl Recorder {
         self.push(occurrence(about, true, reason.into(), message.into()));
     }
 
-    /// Warns about a pod, with details for programs.
+    /// Records a Warning Event about a pod, with machine-readable details in annotations.
     pub fn annotated_warning(
         &self,
         pod: &Pod,
@@ -90,12 +92,12 @@ impl Recorder {
         });
     }
 
-    /// Warns about any object.
+    /// Records a Warning Event about any object.
     pub fn warning_about(&self, object: ObjectReference, reason: &'static str, message: String) {
         self.push(occurrence(object, true, reason.into(), message));
     }
 
-    /// Says something about a claim.
+    /// Records an Event about a PersistentVolumeClaim.
     pub fn claim(
         &self,
         claim: &PersistentVolumeClaim,
@@ -116,7 +118,7 @@ impl Recorder {
         self.push(occurrence(object, warning, reason.into(), message));
     }
 
-    /// Says something about the node.
+    /// Records an Event about the node.
     pub fn node(
         &self,
         name: &str,

@@ -12,13 +12,13 @@ use regex::{Captures, Regex};
 
 use crate::spec;
 
-/// What of the node the downward API can show.
+/// The values that the downward API gets from the node and not from the pod object.
 #[derive(Debug, Clone, Default)]
 pub struct NodeFields {
     pub host_ips: Vec<String>,
     /// The pod's addresses, known once its sandbox runs.
     pub pod_ips: Vec<String>,
-    /// Allocatable, for containers without a limit: millicores and bytes.
+    /// The node's allocatable CPU in millicores, which is shown for containers without a limit.
     pub cpu_millis: i64,
     pub memory_bytes: i64,
     pub ephemeral_storage_bytes: i64,
@@ -35,7 +35,7 @@ pub enum FieldRefError {
     UnsupportedResource(String),
 }
 
-/// The field as text.
+/// Returns the value of the pod field that a downward API selector names, as text.
 pub fn field(
     pod: &Pod,
     selector: &ObjectFieldSelector,
@@ -79,7 +79,7 @@ fn subscript(path: &str) -> Option<(&str, &str)> {
     Some((base, rest.strip_suffix("']")?))
 }
 
-/// `key="value"` lines, sorted by key.
+/// Formats a map as `key="value"` lines, sorted by key.
 fn format_map(map: Option<&std::collections::BTreeMap<String, String>>) -> String {
     map.into_iter()
         .flatten()
@@ -88,7 +88,7 @@ fn format_map(map: Option<&std::collections::BTreeMap<String, String>>) -> Strin
         .join("\n")
 }
 
-/// Text in double quotes as Go's `%q` writes it, which is what applications parse: letters of every script stay as they are.
+/// Quotes text as Go's `%q` does, which is the format that applications parse. Letters of every script are left unescaped.
 pub fn quote(text: &str) -> String {
     static ESCAPED: LazyLock<Regex> =
         LazyLock::new(|| Regex::new(r#"[^\pL\pM\pN\pP\pS ]|["\\]"#).expect("the pattern is valid"));
@@ -105,7 +105,7 @@ pub fn quote(text: &str) -> String {
     format!("\"{escaped}\"")
 }
 
-/// The resource as text, in units of the divisor.
+/// Returns the container request or limit that a downward API selector names, as text in units of the selector's divisor.
 pub fn resource(
     pod: &Pod,
     selector: &ResourceFieldSelector,
@@ -152,7 +152,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn fields_and_resources() {
+    fn downward_api_resolves_pod_fields_and_container_resources() {
         let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p", "labels": {"b": "x\"y", "a": "1"}},
             "spec": {"containers": [{"name": "c", "resources": {"limits": {"cpu": "1500m"}, "requests": {"memory": "64Mi"}}}]}}))
         .expect("a pod");
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_of_the_pod_comes_before_that_of_the_node() {
+    fn pod_level_limit_takes_precedence_over_node_allocatable() {
         let limits = |memory| json!({"limits": {"memory": memory}});
         let containers = json!([{"name": "a"}, {"name": "b", "resources": limits("32")}]);
         let pod = json!({"spec": {"resources": limits("64"), "containers": containers}});

@@ -14,11 +14,11 @@ use parking_lot::Mutex;
 
 pub use timed::Timed;
 
-/// Bounds of times that are mostly short, in seconds.
+/// Histogram bucket bounds, in seconds, for operations that are usually short.
 const SHORT_BUCKETS: [f64; 13] = [
     0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 ];
-/// Bounds for what may have to pull images.
+/// Histogram bucket bounds for operations that may have to pull images.
 const LONG_BUCKETS: [f64; 16] = [
     0.5, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 20.0, 30.0, 60.0, 120.0, 300.0, 900.0, 3600.0,
 ];
@@ -114,7 +114,7 @@ static API_TIME: HistogramVec<2> = Kubelet.histogram(
 
 static LAST_RELIST: Mutex<Option<Instant>> = Mutex::new(None);
 
-/// Shows the metrics without labels before their first event.
+/// Registers the metrics that have no labels, so that they are exported before their first observation.
 pub fn register() {
     for counter in [&IMAGE_VOLUMES, &IMAGE_VOLUMES_MOUNTED, &IMAGE_VOLUME_ERRORS] {
         counter.with([]);
@@ -124,7 +124,7 @@ pub fn register() {
     }
 }
 
-/// A call to the container runtime has ended.
+/// Records a completed call to the container runtime.
 fn runtime_called(operation_type: &'static str, failed: bool, took: Duration) {
     RUNTIME.with([operation_type]).inc();
     RUNTIME_TIME
@@ -135,14 +135,14 @@ fn runtime_called(operation_type: &'static str, failed: bool, took: Duration) {
     }
 }
 
-/// A pod's status shows for the first time that a container has ended.
+/// Counts a terminated container. Called when the pod's status first shows the termination.
 pub fn container_terminated(container_type: &'static str, exit_code: i32, reason: &str) {
     TERMINATIONS
         .with([container_type, &exit_code.to_string(), reason])
         .inc();
 }
 
-/// The API server has answered, or not.
+/// Records a request to the API server. `code` is `None` if there was no response.
 fn api_called(method: &http::Method, host: &str, code: Option<http::StatusCode>, took: Duration) {
     let code = code.as_ref().map_or("<error>", |code| code.as_str());
     API.with([code, host, method.as_str()]).inc();
@@ -151,19 +151,19 @@ fn api_called(method: &http::Method, host: &str, code: Option<http::StatusCode>,
         .observe(took.as_secs_f64());
 }
 
-/// A pod's worker has gone one round; `operation_type` is `sync` or `terminating`.
+/// Records the duration of one iteration of a pod worker; `operation_type` is `sync` or `terminating`.
 pub fn pod_worked(operation_type: &'static str, took: Duration) {
     POD_WORKERS
         .with([operation_type])
         .observe(took.as_secs_f64());
 }
 
-/// A pod runs for the first time.
+/// Records how long a pod took to run for the first time.
 pub fn pod_started(took: Duration) {
     POD_START.with([]).observe(took.as_secs_f64());
 }
 
-/// All that the runtime has was listed, from `begun` until now.
+/// Records a relist of the container runtime's state that lasted from `begun` until now.
 pub fn relisted(begun: Instant) {
     RELIST.with([]).observe(begun.elapsed().as_secs_f64());
     let before = LAST_RELIST.lock().replace(begun);
@@ -173,7 +173,7 @@ pub fn relisted(begun: Instant) {
     }
 }
 
-/// A volume was set up, or could not be.
+/// Records a successful or failed volume setup.
 pub fn volume_set_up(plugin: &str, ok: bool, took: Duration) {
     let status = if ok { "success" } else { "fail-unknown" };
     let plugin = format!("kubernetes.io/{plugin}");
@@ -182,7 +182,7 @@ pub fn volume_set_up(plugin: &str, ok: bool, took: Duration) {
         .observe(took.as_secs_f64());
 }
 
-/// A driver of volumes has answered, or not.
+/// Records a call to a volume driver, with its gRPC status code.
 pub fn driver_called(driver: &str, method: &str, code: tonic::Code, took: Duration) {
     let method = format!("/csi.v1.Node/{method}");
     DRIVERS
@@ -199,7 +199,7 @@ fn code_name(code: tonic::Code) -> String {
     }
 }
 
-/// An image was mounted as a container's volume, or could not be.
+/// Counts a successful or failed mount of an image as a container's volume.
 pub fn image_volume_mounted(ok: bool) {
     IMAGE_VOLUMES.with([]).inc();
     if ok {
@@ -209,7 +209,7 @@ pub fn image_volume_mounted(ok: bool) {
     }
 }
 
-/// An unused image was deleted; `reason` is `age` or `space`.
+/// Counts an unused image that was garbage collected; `reason` is `age` or `space`.
 pub fn image_collected(reason: &'static str) {
     IMAGES_COLLECTED.with([reason]).inc();
 }
@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_those_of_dashboards() {
+    fn metric_names_match_those_that_dashboards_expect() {
         runtime_called("pull_image", true, Duration::from_millis(3));
         volume_set_up("configmap", true, Duration::ZERO);
         api_called(&http::Method::GET, "h", None, Duration::ZERO);

@@ -1,7 +1,7 @@
-//! What is mounted where, and binding and unmounting, each of which may be asked for twice.
+//! Reads the mount table, creates bind mounts and unmounts. Binding and unmounting are idempotent.
 //!
-//! A bind mount of a host's directory is a peer of the host's mount. Disks that the host mounts in that directory appear in the bind
-//! mount too, and unmounting such a copy unmounts the host's disk. No unmount here propagates in that way (ADR 0102).
+//! A bind mount of a host's directory is a peer of the host's mount. Disks that the host mounts in that directory appear in the bind mount
+//! too, and unmounting such a copy unmounts the host's disk. No unmount here propagates in that way (ADR 0102).
 
 mod error;
 
@@ -22,21 +22,21 @@ pub use error::{Cause, MountError};
 const NONE: Option<&str> = None;
 const DETACH: MntFlags = MntFlags::MNT_DETACH.union(MntFlags::UMOUNT_NOFOLLOW);
 
-/// A line of the kernel's table.
+/// An entry of the kernel's mount table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mount {
     id: u64,
-    /// The id of the mount that this one is in or on.
+    /// The id of the parent mount.
     parent: u64,
     pub point: PathBuf,
-    /// Which part of the file system is seen there: `/` is all of it.
+    /// The part of the file system that is visible at the mount point; `/` is the whole file system.
     pub root: PathBuf,
-    /// What is mounted, as the table names it: a device, or a server's path.
+    /// The mount source as the mount table names it: a device, or a server's path.
     pub source: String,
     pub fs_type: String,
-    /// Of the whole file system, joined by commas.
+    /// The options of the whole file system, separated by commas.
     pub options: String,
-    /// Whether nothing can be written, for whatever reason.
+    /// Whether the mount is read-only, for whatever reason.
     pub read_only: bool,
 }
 
@@ -49,7 +49,7 @@ pub fn below(path: &Path) -> Result<Vec<Mount>, MountError> {
     Ok(all.filter(|mount| mount.point.starts_with(path)).collect())
 }
 
-/// The mount points of overlays, each with the directory that takes what is written there.
+/// Returns the mount point of each overlay, with its upper directory, which receives the writes.
 pub fn overlay_upper_dirs() -> Vec<(PathBuf, PathBuf)> {
     let upper_dir = |mount: Mount| {
         let mut options = mount.options.split(',');
@@ -60,14 +60,14 @@ pub fn overlay_upper_dirs() -> Vec<(PathBuf, PathBuf)> {
     all.into_iter().filter_map(upper_dir).collect()
 }
 
-/// What is mounted at exactly this path.
+/// Returns the mount at exactly this path, if there is one.
 pub fn at(path: &Path) -> Result<Option<Mount>, MountError> {
     let all = below(path)?;
     Ok(all.into_iter().rfind(|mount| mount.point == path))
 }
 
-/// Whether something is mounted at exactly this path. Since Linux 5.8 that needs no table, which grows with every pod. Not for
-/// network file systems, where a look at the path may hang.
+/// Returns whether something is mounted at exactly this path. Since Linux 5.8 this does not read the mount table, which grows with every
+/// pod. Do not use it for network file systems, where accessing the path may hang.
 pub fn is_mount_point(path: &Path) -> Result<bool, MountError> {
     const ROOT: StatxAttributes = StatxAttributes::MOUNT_ROOT;
     match statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty()) {
@@ -98,7 +98,7 @@ fn parse(line: &str) -> Option<Mount> {
     })
 }
 
-/// The kernel writes blanks in paths as octal escapes.
+/// Decodes the octal escapes with which the kernel writes whitespace in the paths of the mount table.
 fn unescape(text: &str) -> String {
     text.replace("\\040", " ")
         .replace("\\011", "\t")
@@ -120,7 +120,7 @@ pub fn create_mount_point(path: &Path, is_directory: bool) -> io::Result<()> {
     }
 }
 
-/// Shows `from` at `to` as well, which exists; unless something is mounted there already.
+/// Bind-mounts `from` at the existing path `to`, unless something is already mounted there.
 pub fn bind(from: &Path, to: &Path, read_only: bool) -> Result<(), MountError> {
     let found = at(to)?;
     if found
@@ -147,7 +147,7 @@ pub fn bind(from: &Path, to: &Path, read_only: bool) -> Result<(), MountError> {
     Ok(())
 }
 
-/// What a mount forbids already. A change that does not say it again allows it.
+/// Returns the `nosuid`, `nodev` and `noexec` flags that a mount already has. A remount that does not repeat them clears them.
 fn restrictions(path: &Path) -> MsFlags {
     let now = statvfs(path).map_or(FsFlags::empty(), |about| about.flags());
     let all = [
@@ -176,7 +176,7 @@ pub fn unmount_below(directory: &Path) -> Result<(), MountError> {
     unmount_trees(&all)
 }
 
-/// Unmounts the outermost of these mounts, which takes the others along. One that fails does not keep the rest mounted.
+/// Unmounts the outermost of these mounts, which also unmounts those nested in them. A failure does not stop the remaining unmounts.
 fn unmount_trees(mounts: &[Mount]) -> Result<(), MountError> {
     let mut mounts: Vec<&Mount> = mounts.iter().collect();
     mounts.sort_by_key(|mount| &mount.point);
@@ -240,7 +240,7 @@ fn make_private(point: &Path) -> Result<(), MountError> {
     nix::mount::mount(NONE, point, NONE, flags, NONE).map_err(unmount_error(point))
 }
 
-/// Ends what was mounted or bound for one pod, and removes the path. Only what is empty is removed: never data.
+/// Unmounts a pod's mount at `path` and removes the mount point. It is only removed if it is empty, so data is never deleted.
 pub fn cleanup_mount_point(path: &Path) -> Result<(), MountError> {
     unmount(path)?;
     remove_mount_point(path)
@@ -284,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernels_lines_are_read() {
+    fn mount_table_lines_are_parsed() {
         let check = |line: &str, expect: [&str; 5], read_only: bool| {
             let found = parse(line).expect(line);
             let (point, root) = (found.point.to_str(), found.root.to_str());
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn binding_and_unmounting_may_come_twice() {
+    fn bind_and_unmount_are_idempotent() {
         if !nix::unistd::geteuid().is_root() {
             testbed_core::skip::because("it must run as root");
             return;
@@ -339,9 +339,9 @@ mod tests {
         assert!(from.join("file").exists());
     }
 
-    /// In each script `host` is the host's directory, and `data/pod/v` a pod's mount of it.
+    /// In each script of this test, `host` is the host's directory, and `data/pod/v` is a pod's mount of that directory.
     #[test]
-    fn no_unmount_reaches_the_hosts_disks() {
+    fn unmounting_a_pod_volume_leaves_the_host_disks_mounted() {
         if !nix::unistd::geteuid().is_root() {
             testbed_core::skip::because("it must run as root");
             return;

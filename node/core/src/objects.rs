@@ -1,7 +1,8 @@
-//! ConfigMaps, Secrets and claims that this node's pods refer to, each with its own watch (so the node needs no permission for others).
+//! A cache of the ConfigMaps, Secrets and claims that this node's pods refer to. Each object has its own watch, so the node needs no
+//! permission for other objects.
 //!
-//! It is here so that volumes follow their objects at once and nothing is fetched for every container start. A pod holds what it
-//! refers to; the last pod that lets go ends the watch. It must not know what the objects are used for.
+//! With it, volumes follow their objects at once, and starting a container needs no request. A pod holds a reference to each object that it
+//! uses, and the watch ends when the last pod releases it. This module must not know what the objects are used for.
 //!
 //! Upstream: `pkg/kubelet/util/manager/watch_based_manager.go`.
 
@@ -38,7 +39,7 @@ pub enum CacheError {
     NotSynced { kind: String },
 }
 
-/// None until the initial sync, then the object if it exists.
+/// The cached state of one object: `None` until the initial sync, then `Some` with the object if it exists.
 type Value<K> = Option<Option<Arc<K>>>;
 
 struct Entry<K> {
@@ -70,7 +71,7 @@ where
         }
     }
 
-    /// Makes a pod hold exactly `names`; `changed` is woken whenever one of them changes.
+    /// Sets the objects that a pod references to exactly `names`; `changed` is notified whenever one of them changes.
     pub fn hold(
         &self,
         pod_uid: &str,
@@ -98,7 +99,7 @@ where
         });
     }
 
-    /// Lets go of all that a pod holds.
+    /// Releases all of a pod's references to watched objects.
     pub fn release(&self, pod_uid: &str) {
         self.entries.lock().retain(|_, entry| {
             let mut holders = entry.holders.lock();
@@ -107,7 +108,7 @@ where
         });
     }
 
-    /// The object if it exists; Err if that is not known yet.
+    /// Returns the cached object if it exists, or an error if that is not known yet.
     pub async fn get(&self, namespace: &str, name: &str) -> Result<Option<Arc<K>>, CacheError> {
         let key = (namespace.to_string(), name.to_string());
         let receiver = self.entries.lock().get(&key).map(|e| e.value.clone());

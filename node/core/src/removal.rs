@@ -1,4 +1,4 @@
-//! Removes directories of pods and volumes without ever entering what is mounted in them: what is still there keeps its data.
+//! Removes directories of pods and volumes without ever crossing a mount point, so a volume that is still mounted keeps its data.
 //!
 //! Upstream: `pkg/util/removeall`.
 
@@ -14,11 +14,11 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-/// How deep it goes. Each level takes open files and stack space, and pods may go as deep as they like.
+/// The maximum recursion depth of a removal. Each level uses open files and stack space, and pods may nest directories without limit.
 const MAX_DEPTH: usize = 100;
 
-/// Removes a directory and all that is in it; a missing one is fine. Stops with an error at the first mount: the kernel refuses to open
-/// a directory behind one, and to unlink what is mounted on.
+/// Removes a directory recursively; a missing directory is not an error. Fails at the first mount point, because the kernel refuses to open
+/// a directory across a mount and to unlink a mount point.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
@@ -32,7 +32,8 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
     remove_at(parent.as_fd(), &name, None, 0)
 }
 
-/// `top` is the directory at depth 0, to which everything comes that is nested too deep.
+/// Removes the entry `name` of `parent` recursively. Directories that are nested too deeply are first moved to `top`, the directory at
+/// depth 0.
 fn remove_at(
     parent: BorrowedFd<'_>,
     name: &CStr,
@@ -66,7 +67,7 @@ fn remove_at(
     }
 }
 
-/// Moves a directory to the top, under a name that nothing has there.
+/// Moves a deeply nested directory into `top`, under an unused name.
 fn bring_up(parent: BorrowedFd<'_>, name: &CStr, top: BorrowedFd<'_>) -> io::Result<()> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let new_name = format!(".deep-{}", NEXT.fetch_add(1, Ordering::Relaxed));
@@ -91,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trees_go_and_links_are_not_followed() {
+    fn tree_is_removed_without_following_symlinks() {
         let directory = tempfile::tempdir().expect("a directory");
         let [tree, other] = ["tree", "other"].map(|name| directory.path().join(name));
         std::fs::create_dir_all(tree.join("a/b/c")).expect("made");
@@ -106,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn depth_does_not_matter() {
+    fn deeply_nested_tree_is_removed() {
         let directory = tempfile::tempdir().expect("a directory");
         let tree = directory.path().join("tree");
         std::fs::create_dir_all(tree.join("d/".repeat(5 * MAX_DEPTH / 2))).expect("made");
@@ -115,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_mounted_keeps_its_data() {
+    fn removal_keeps_the_data_of_mounted_volumes() {
         if !nix::unistd::geteuid().is_root() {
             testbed_core::skip::because("it must run as root");
             return;

@@ -36,18 +36,18 @@ fn requirements(container: &Container) -> ResourceRequirements {
     container.resources.clone().unwrap_or_default()
 }
 
-/// What the container asks for of `name`; a limit stands in for a missing request.
+/// Returns the container's request for the resource `name`, or its limit if it has no request.
 pub fn request(container: &Container, name: &str) -> Option<Quantity> {
     let r = requirements(container);
     get(&r.requests, name).or_else(|| get(&r.limits, name))
 }
 
-/// What the container may not exceed of `name`.
+/// Returns the container's limit for the resource `name`.
 pub fn limit(container: &Container, name: &str) -> Option<Quantity> {
     get(&requirements(container).limits, name)
 }
 
-/// Millicores to the kernel's shares.
+/// Converts millicores to the kernel's CPU shares.
 pub fn cpu_shares(milli_cpu: i64) -> i64 {
     if milli_cpu == 0 {
         MIN_SHARES
@@ -56,7 +56,7 @@ pub fn cpu_shares(milli_cpu: i64) -> i64 {
     }
 }
 
-/// Millicores to a quota in each period; 0 for none.
+/// Converts millicores to a CFS quota per period; 0 means no quota.
 pub fn cpu_quota(milli_cpu: i64) -> i64 {
     if milli_cpu == 0 {
         0
@@ -72,7 +72,7 @@ pub struct Amounts {
     pub limits: Amount,
 }
 
-/// Resources as numbers: `500m` and `0.5` are the same.
+/// Converts resource requirements to numbers, so that `500m` and `0.5` compare equal.
 pub fn amounts(resources: &ResourceRequirements) -> Amounts {
     let of = |map: &Option<BTreeMap<String, Quantity>>| Amount {
         cpu: get(map, "cpu").map_or(0, |q| milli(&q)),
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kernel_units() {
+    fn millicores_convert_to_cpu_shares_and_quota() {
         assert_eq!([cpu_shares(0), cpu_shares(1), cpu_shares(250)], [2, 2, 256]);
         // The API takes such amounts.
         assert_eq!(cpu_shares(i64::MAX), MAX_SHARES);

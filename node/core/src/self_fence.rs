@@ -1,9 +1,9 @@
-//! Ends this node's pods before the cluster starts others in their place, when no master can be reached.
+//! Self-fencing: when no master is reachable, terminates this node's pods before the cluster starts replacements.
 //!
-//! The cluster counts from the last renewal of the node's Lease: it waits for the grace period of nodes, then for as long as the
-//! pod tolerates an unreachable node, then deletes the pod and makes another. This side counts from when the last successful
-//! renewal was asked for, which is earlier, and does not wait for the grace period: its pods have ended by then. Pods that
-//! tolerate an unreachable node without end, as those of DaemonSets, go on. It must not know how pods are ended.
+//! The cluster counts from the last renewal of the node's Lease: it waits for the node grace period, then for as long as the pod tolerates
+//! an unreachable node, then deletes the pod and creates another. The node counts from when it sent the last successful renewal, which is
+//! earlier, and does not wait for the grace period, so its pods have terminated by then. Pods that tolerate an unreachable node
+//! indefinitely, such as those of DaemonSets, keep running. This module must not know how pods are terminated.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,33 +14,36 @@ use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use k8s_openapi::jiff;
 use parking_lot::Mutex;
 
-/// On Nodes whose agents do this: the pods of such a node may be replaced when it is unreachable.
+/// The annotation on Nodes whose agents fence themselves. The pods of such a node may be replaced when it is unreachable.
 pub const ANNOTATION: &str = "xebec.io/self-fence";
-/// Why a pod was ended.
+/// The status reason of a pod that was terminated by self-fencing.
 pub const REASON: &str = "NodeUnreachable";
-/// No pod ends sooner than this: a Lease holds as long, and a short pause of the masters is no reason.
+/// The minimum time without contact before any pod is fenced. A Lease is valid for as long, and a short outage of the masters must not
+/// terminate pods.
 const MIN_FENCE_DELAY: Duration = Duration::from_secs(40);
-/// A Node that is not marked unreachable may be so a moment later, without the grace period that follows a renewal.
+/// The safety margin that is subtracted from the contact time when only the Node could be read. The Node may be marked unreachable a moment
+/// later, without the grace period that follows a Lease renewal.
 const MARGIN: Duration = Duration::from_secs(20);
 
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 
-/// When the masters were last known to know that this node lives.
+/// The last time at which the masters are known to have seen this node alive.
 #[derive(Clone)]
 pub struct Contact(Arc<Mutex<Instant>>);
 
 impl Contact {
-    /// Counts from now on.
+    /// Creates a `Contact` whose last contact is now.
     pub fn now() -> Contact {
         Contact(Arc::new(Mutex::new(Instant::now())))
     }
 
-    /// A renewal that was asked for at `requested_at` has succeeded.
+    /// Records that a Lease renewal that was sent at `requested_at` has succeeded.
     pub fn made(&self, requested_at: Instant) {
         *self.0.lock() = requested_at;
     }
 
-    /// The Lease is refused, but the Node could be read at `requested_at`. Until the cluster marks it unreachable, nobody takes its pods.
+    /// Records that the Node could be read at `requested_at` although the Lease renewal was rejected. This counts as contact until the
+    /// cluster marks the Node unreachable, since its pods are not replaced before that.
     pub fn read_node(&self, node: &Node, requested_at: Instant) {
         let mut taints = node.spec.iter().flat_map(|spec| &spec.taints).flatten();
         let mut conditions = node.status.iter().flat_map(|s| &s.conditions).flatten();
@@ -52,8 +55,8 @@ impl Contact {
         }
     }
 
-    /// When the pod must end unless there is contact before; none if it may run on. Wall-clock time, counted by a clock that
-    /// never jumps.
+    /// Returns when the pod must be terminated unless contact is made first, or `None` if it may keep running. The result is a wall-clock
+    /// time, measured with a monotonic clock.
     pub fn end_of(&self, pod: &Pod, now: Timestamp) -> Option<Timestamp> {
         let silent = self.0.lock().elapsed();
         let stays = tolerates_for(pod)?.max(MIN_FENCE_DELAY);
@@ -62,7 +65,7 @@ impl Contact {
     }
 }
 
-/// How long the pod tolerates that its node is unreachable; none if without end.
+/// Returns how long the pod tolerates an unreachable node, or `None` if it does so indefinitely.
 fn tolerates_for(pod: &Pod) -> Option<Duration> {
     let unreachable = Taint {
         key: UNREACHABLE.into(),
@@ -90,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_tolerate_as_the_cluster_counts() {
+    fn toleration_time_is_computed_as_the_cluster_does() {
         let usual = json!({"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300});
         let forever = json!({"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute"});
         check(&json!([]), Some(0));
@@ -111,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_lease_ends_pods_only_once_the_cluster_has_given_the_node_up() {
+    fn rejected_lease_fences_pods_only_once_the_node_is_marked_unreachable() {
         let check = |node: Value, expected: i64| {
             let (contact, now) = (Contact::now(), Timestamp::UNIX_EPOCH);
             contact.made(Instant::now().checked_sub(MIN_FENCE_DELAY).expect("uptime"));
@@ -130,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn contact_puts_the_end_off() {
+    fn contact_with_a_master_postpones_fencing() {
         let contact = Contact::now();
         let silent = |seconds| {
             let requested_at = Instant::now().checked_sub(Duration::from_secs(seconds));

@@ -5,7 +5,7 @@ use std::path::Path;
 const CONFIGURATION: &str = "/etc/selinux/config";
 const ENFORCE: &str = "/sys/fs/selinux/enforce";
 
-/// The host's labels for containers; none where the kernel has no SELinux, or the policy for containers is not installed.
+/// Returns the host's SELinux contexts for containers, or `None` if the kernel has no SELinux or the container policy is not installed.
 pub fn container_contexts() -> Option<String> {
     if !Path::new(ENFORCE).exists() {
         return None;

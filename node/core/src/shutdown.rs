@@ -8,20 +8,21 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-/// Whether the machine is shutting down, and how far the node has come. It outlasts the runs of the agent.
+/// The state of a graceful node shutdown: whether the machine is shutting down, and the node's progress. It persists across runs of the
+/// agent.
 #[derive(Debug, Clone, Default)]
 pub struct Shutdown {
     requested: watch::Sender<bool>,
-    /// The service itself is being stopped: logind cannot cancel that.
+    /// Whether the agent's service itself is being stopped, which logind cannot cancel.
     is_final: Arc<AtomicBool>,
-    /// How long stopping the pods may take. None once they have stopped, and while nothing would stop them.
+    /// How long stopping the pods may take. `None` once they have stopped, and while a shutdown would not stop them.
     pub pending: watch::Sender<Option<Duration>>,
     /// On a master, the masters that are alive.
     masters: Option<watch::Receiver<BTreeMap<String, SocketAddr>>>,
 }
 
 impl Shutdown {
-    /// For the node of a master.
+    /// Creates the shutdown state for a master's node. `living` lists the masters that are alive.
     pub fn on_master(living: watch::Receiver<BTreeMap<String, SocketAddr>>) -> Self {
         Self {
             masters: Some(living),
@@ -45,7 +46,7 @@ impl Shutdown {
         *self.requested.borrow()
     }
 
-    /// Changes with [`Self::is_shutting_down`].
+    /// Returns a receiver of the changes of [`Self::is_shutting_down`].
     pub fn subscribe(&self) -> watch::Receiver<bool> {
         self.requested.subscribe()
     }
@@ -65,7 +66,7 @@ impl Shutdown {
         let _ = self.pending.subscribe().wait_for(Option::is_none).await;
     }
 
-    /// Whether the controllers go down with this machine, so that nobody would replace its pods.
+    /// Returns whether this is the last running master. The controllers then stop with this machine, and nothing would replace its pods.
     pub fn is_last_master(&self) -> bool {
         let masters = self.masters.as_ref();
         masters.is_some_and(|living| living.borrow().len() <= 1)
@@ -77,7 +78,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_stop_of_the_service_cannot_be_cancelled() {
+    async fn shutdown_caused_by_a_service_stop_cannot_be_cancelled() {
         let shutdown = Shutdown::default();
         shutdown.set(true);
         shutdown.set(false);

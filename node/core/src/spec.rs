@@ -9,14 +9,14 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::core::v1::Pod;
 use sha2::{Digest, Sha256};
 
-/// The least priority of pods that the cluster itself needs.
+/// The lowest priority of system-critical pods.
 pub const SYSTEM_PRIORITY: i32 = 2_000_000_000;
-/// Before there was a field: this and the container's name.
+/// The prefix of the AppArmor annotation that predates the field. The container's name completes the key.
 const APP_ARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
 
-/// Where a pod comes from: `file` for a static pod.
+/// The annotation that says where a pod comes from: `file` for a static pod.
 pub const CONFIG_SOURCE: &str = "kubernetes.io/config.source";
-/// On a mirror pod: the uid of its static pod.
+/// The annotation on a mirror pod that holds the uid of its static pod.
 pub const CONFIG_MIRROR: &str = "kubernetes.io/config.mirror";
 
 /// A pod's name as messages show it: `name_namespace(uid)`.
@@ -36,7 +36,7 @@ pub fn uid(pod: &Pod) -> &str {
     pod.metadata.uid.as_deref().unwrap_or_default()
 }
 
-/// What stays when a static pod is replaced, and what it shares with its mirror pod.
+/// Returns `namespace/name`, which stays the same when a static pod is replaced and which a static pod shares with its mirror pod.
 pub fn full_name(pod: &Pod) -> String {
     format!("{}/{}", namespace(pod), name(pod))
 }
@@ -45,7 +45,7 @@ pub fn annotation<'a>(pod: &'a Pod, key: &str) -> Option<&'a str> {
     Some(pod.metadata.annotations.as_ref()?.get(key)?.as_str())
 }
 
-/// Whether the pod comes from a file. Anybody can annotate a pod of the API, but that one has a resourceVersion.
+/// Returns whether the pod is a static pod from a file. Anybody can put the annotation on an API pod, but an API pod has a resourceVersion.
 pub fn is_static(pod: &Pod) -> bool {
     pod.metadata.resource_version.is_none() && annotation(pod, CONFIG_SOURCE) == Some("file")
 }
@@ -72,23 +72,23 @@ pub fn init_containers(pod: &Pod) -> &[core::Container] {
         .unwrap_or_default()
 }
 
-/// Init containers, then ordinary ones.
+/// Returns the pod's init containers, followed by its regular containers.
 pub fn all_containers(pod: &Pod) -> impl Iterator<Item = &core::Container> {
     init_containers(pod).iter().chain(containers(pod))
 }
 
-/// The init or ordinary container of that name: those that can have probes and hooks.
+/// Returns the init or regular container with this name. Only these kinds can have probes and hooks.
 pub fn container<'a>(pod: &'a Pod, name: &str) -> Option<&'a core::Container> {
     all_containers(pod).find(|c| c.name == name)
 }
 
-/// The container of that name, whether it was there from the beginning or came to a running pod.
+/// Returns the init, regular or ephemeral container with this name.
 pub fn any_container<'a>(pod: &'a Pod, name: &str) -> Option<Cow<'a, core::Container>> {
     let first = container(pod, name).map(Cow::Borrowed);
     first.or_else(|| ephemeral::container(pod, name).map(Cow::Owned))
 }
 
-/// All containers: those of the beginning, then those that came to a running pod.
+/// Returns the pod's init and regular containers, followed by its ephemeral containers.
 pub fn every_container(pod: &Pod) -> impl Iterator<Item = Cow<'_, core::Container>> {
     let later = ephemeral::containers(pod).into_iter().map(Cow::Owned);
     all_containers(pod).map(Cow::Borrowed).chain(later)
@@ -115,7 +115,7 @@ pub fn host_network(pod: &Pod) -> bool {
         .unwrap_or(false)
 }
 
-/// What the pod says of the security of all its containers.
+/// Returns the pod-level security context, which applies to all containers.
 pub fn security_context(pod: &Pod) -> Option<&core::PodSecurityContext> {
     pod.spec.as_ref().and_then(|s| s.security_context.as_ref())
 }
@@ -143,13 +143,13 @@ pub fn app_armor_profile(pod: &Pod, container: &core::Container) -> Option<core:
     own.or_else(annotated).or_else(of_pod)
 }
 
-/// Whether the cluster or its nodes need the pod themselves.
+/// Returns whether the pod is critical: a static pod, or a pod with a system-critical priority.
 pub fn is_critical(pod: &Pod) -> bool {
     let priority = pod.spec.as_ref().and_then(|s| s.priority);
     is_static(pod) || priority.is_some_and(|p| p >= SYSTEM_PRIORITY)
 }
 
-/// Whether the pod's users shall not be the node's.
+/// Returns whether the pod runs in its own user namespace.
 pub fn uses_user_namespace(pod: &Pod) -> bool {
     pod.spec.as_ref().and_then(|s| s.host_users) == Some(false)
 }
@@ -164,7 +164,7 @@ pub fn restart_rule(container: &core::Container, exit_code: i32) -> Option<&str>
     })
 }
 
-/// Whether a rule, the container's policy or the pod's starts it again after `exit_code`.
+/// Returns whether the container restarts after `exit_code`, according to its restart rules, its restart policy or the pod's.
 pub fn restarts_after(pod: &Pod, container: &core::Container, exit_code: i32) -> bool {
     let policy = container.restart_policy.as_deref();
     restart_rule(container, exit_code).is_some()
@@ -212,7 +212,7 @@ pub fn claim_name(pod: &Pod, volume: &core::Volume) -> Option<String> {
         .or_else(|| made.map(|_| format!("{}-{}", name(pod), volume.name)))
 }
 
-/// The user that the container's spec or the pod's names.
+/// Returns the `runAsUser` of the container, or else that of the pod.
 pub fn run_as_user(pod: &Pod, container: &core::Container) -> Option<i64> {
     let own = container
         .security_context

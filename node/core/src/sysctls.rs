@@ -5,12 +5,12 @@
 use std::fmt::{Display, Formatter};
 use std::str::FromStr;
 
-/// The longest name of a setting, in bytes.
+/// The maximum length of a sysctl name, in bytes.
 const MAX_NAME_LENGTH: usize = 253;
 const PATTERN_REGEX: &str =
     r"([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*([a-z0-9][-_a-z0-9]*)?[a-z0-9*]";
 
-/// Settings that concern their pod alone, each with the kernel from which on that is so.
+/// The safe sysctls, which affect only their own pod, each with the first kernel version in which it is safe.
 const SAFE: [(&str, (u32, u32)); 12] = [
     ("kernel.shm_rmid_forced", (0, 0)),
     ("net.ipv4.ip_local_port_range", (0, 0)),
@@ -26,7 +26,7 @@ const SAFE: [(&str, (u32, u32)); 12] = [
     ("net.ipv4.tcp_wmem", (4, 15)),
 ];
 
-/// What keeps a setting of one pod from the others.
+/// The kernel namespace that isolates a sysctl of one pod from other pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Namespace {
     Ipc,
@@ -60,7 +60,7 @@ fn namespace(name: &str) -> Option<Namespace> {
     }
 }
 
-/// A name with points between its parts, also if it was written as a path (`net/ipv4/conf/eno2.100/rp_filter`).
+/// Normalizes a sysctl name to the dotted form, also if it was written as a path (`net/ipv4/conf/eno2.100/rp_filter`).
 pub fn normal_name(name: &str) -> String {
     match name.find(['.', '/']) {
         Some(first) if name[first..].starts_with('/') => {
@@ -75,7 +75,7 @@ pub fn normal_name(name: &str) -> String {
     }
 }
 
-/// A name, or the beginning of names.
+/// A sysctl name, or a prefix of sysctl names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Pattern {
     text: String,
@@ -135,7 +135,8 @@ impl FromStr for Pattern {
     }
 }
 
-/// Small letters, digits, `-` and `_` between points or slashes; a `*` only as the last character.
+/// Returns whether a sysctl pattern consists of lower-case letters, digits, `-` and `_` between dots or slashes, with `*` only as the last
+/// character.
 fn is_well_formed(pattern: &str) -> bool {
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let segment = |text: &str| {
@@ -156,7 +157,7 @@ fn is_well_formed(pattern: &str) -> bool {
     last_is_good && segments.into_iter().all(segment)
 }
 
-/// Settings that an administrator allows besides the safe ones: names and beginnings of names (`net.core.*`), separated by commas.
+/// The sysctls that an administrator allows besides the safe ones: names and prefixes (`net.core.*`), separated by commas.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UnsafeSysctls(Vec<Pattern>);
 
@@ -172,12 +173,13 @@ impl FromStr for UnsafeSysctls {
     }
 }
 
-/// All settings that pods of this node may ask for.
+/// All sysctls that pods on this node may set.
 #[derive(Debug, Clone, Default)]
 pub struct Allowlist(Vec<Pattern>);
 
 impl Allowlist {
-    /// What is safe on this kernel (`6.1.0-18-amd64`) and what was allowed besides.
+    /// Builds the allowlist from the sysctls that are safe on this kernel release (such as `6.1.0-18-amd64`) and the allowed unsafe
+    /// sysctls.
     pub fn new(kernel: &str, others: &UnsafeSysctls) -> Allowlist {
         let mut numbers = kernel.split(|c: char| !c.is_ascii_digit());
         let mut number = || numbers.next().and_then(|n| n.parse().ok()).unwrap_or(0);

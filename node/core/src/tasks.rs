@@ -1,4 +1,4 @@
-//! The long-running tasks of one run of the agent: each is supervised under a check of its name, and all end together.
+//! The long-running tasks of one run of the agent. Each task is supervised and has a health check with its name, and all stop together.
 
 use std::convert::Infallible;
 
@@ -12,7 +12,7 @@ use crate::error::AgentError;
 
 const FIX: &str = "it is restarted; if it keeps failing, report the agent's log as a bug";
 
-/// Why a run ends: an error, or the wish to start again.
+/// The reason why a run of the agent ends: an error, or `Ok` to request a restart.
 pub type Outcome = Result<(), AgentError>;
 
 #[derive(Clone)]
@@ -24,7 +24,7 @@ pub struct Tasks {
 }
 
 impl Tasks {
-    /// An empty set, and the receiver of [`Self::end`].
+    /// Returns an empty task set, and the receiver of the outcome that is passed to [`Self::end`].
     pub fn new(health: Health, stop: CancellationToken) -> (Self, mpsc::Receiver<Outcome>) {
         let (outcome, ended) = mpsc::channel(1);
         let tasks = Self {

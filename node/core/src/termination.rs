@@ -1,4 +1,5 @@
-//! Why the node itself ends a pod for good, and the record that lets the decision outlast the agent until the API has heard of it.
+//! The reason why the node itself terminates a pod permanently, and the file that keeps this decision across agent restarts until the API
+//! shows it.
 //!
 //! Upstream: `KillPodOptions` in `pkg/kubelet/pod_workers.go`. The kubelet keeps no record.
 
@@ -10,17 +11,17 @@ use std::time::Duration;
 use file_util::atomic_file;
 use serde::{Deserialize, Serialize};
 
-/// The reason of pods whose containers and logs are removed with them, to free the disk.
+/// The status reason of evicted pods, whose containers and logs are removed with them to free the disk.
 const EVICTED: &str = "Evicted";
 
-/// What leaves a pod Failed.
+/// The node's decision to terminate a pod and mark it Failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Termination {
     /// `status.reason`. With `Evicted`, the pod's containers and logs are removed too.
     pub reason: String,
     /// `status.message`.
     pub message: String,
-    /// Shortens the pod's own grace period, and never extends it.
+    /// A grace period that can shorten the pod's own grace period, but never extend it.
     pub grace_period: Option<Duration>,
     pub disruption: Option<Disruption>,
 }
@@ -33,7 +34,7 @@ pub struct Disruption {
 }
 
 impl Termination {
-    /// With the pod's own grace period, and no disruption.
+    /// Creates a termination with the pod's own grace period and no `DisruptionTarget` condition.
     pub fn new(reason: &str, message: &str) -> Termination {
         Termination {
             reason: reason.into(),
@@ -43,7 +44,7 @@ impl Termination {
         }
     }
 
-    /// The first reason stays; a later one can only shorten the grace period.
+    /// Merges this termination with a later one. The first reason is kept; the later termination can only shorten the grace period.
     pub fn followed_by(&self, later: &Termination) -> Termination {
         Termination {
             grace_period: self
@@ -60,7 +61,8 @@ impl Termination {
     }
 }
 
-/// A file for each pod that was ended and that the API does not show as ended. The pod's own directory goes with its volumes.
+/// A directory with a file for each pod that the node terminated and that the API does not yet show as terminated. The pod's own directory
+/// cannot hold it, since that is removed with the volumes.
 #[derive(Clone)]
 pub struct Records(PathBuf);
 
@@ -73,7 +75,8 @@ impl Records {
         serde_json::from_slice(&std::fs::read(self.0.join(uid)).ok()?).ok()
     }
 
-    /// A failure does not hold the termination up: a full disk may be its reason.
+    /// Writes a pod's termination record and returns whether that succeeded. A failure does not block the termination, whose cause may be a
+    /// full disk.
     pub async fn write(&self, uid: &str, termination: &Termination) -> bool {
         let (directory, path) = (self.0.clone(), self.0.join(uid));
         let text = serde_json::to_vec(termination);
@@ -116,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grace_period_only_gets_shorter() {
+    fn later_termination_can_only_shorten_the_grace_period() {
         let first = Termination::new("first", "why");
         let both = first.followed_by(&within(10, "second"));
         assert_eq!(both, within(10, "first"));
@@ -124,7 +127,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_record_outlasts_the_agent_and_not_its_pod() {
+    async fn termination_record_survives_agent_restart_and_is_removed_with_its_pod() {
         let directory = tempfile::tempdir().expect("a directory");
         for uid in ["a", "b"] {
             let records = Records::new(directory.path());

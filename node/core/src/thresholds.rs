@@ -10,7 +10,7 @@ use std::str::FromStr;
 
 use component_helpers::Quantity;
 
-/// What the eviction manager observes. In the order in which it reclaims: memory first.
+/// An eviction signal. The variants are in the order in which the eviction manager reclaims, memory first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Signal {
     Memory,
@@ -22,7 +22,7 @@ pub enum Signal {
     Pid,
 }
 
-/// What a node may run short of.
+/// A resource that a node may run short of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Resource {
     Memory,
@@ -31,14 +31,14 @@ pub enum Resource {
     Processes,
 }
 
-/// How much there is, and how much of it is free.
+/// The capacity of a resource, and how much of it is free.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Supply {
     pub free: u64,
     pub all: u64,
 }
 
-/// The kubelet's names, in the order of [`Signal`].
+/// Each eviction signal with its kubelet name and its resource, in the order of [`Signal`].
 const SIGNALS: [(Signal, &str, Resource); 7] = [
     (Signal::Memory, "memory.available", Resource::Memory),
     (
@@ -84,7 +84,7 @@ impl FromStr for Signal {
 }
 
 impl Resource {
-    /// As messages and Events name it.
+    /// Returns the resource's name as it appears in messages and Events.
     pub fn name(self) -> &'static str {
         match self {
             Resource::Memory => "memory",
@@ -132,7 +132,7 @@ impl Thresholds {
     pub const DEFAULT_HARD: &'static str = "memory.available<100Mi,nodefs.available<5%,nodefs.inodesFree<5%,\
         imagefs.available<5%,imagefs.inodesFree<5%,pid.available<10%";
 
-    /// [`Self::DEFAULT_HARD`].
+    /// Returns the parsed [`Self::DEFAULT_HARD`] thresholds.
     pub fn default_hard() -> Self {
         Self::DEFAULT_HARD.parse().expect("the default is valid")
     }
@@ -142,7 +142,7 @@ impl Thresholds {
         self.active().map(|(signal, _)| signal)
     }
 
-    /// As for the kubelet, `0%` and `100%` turn a signal off.
+    /// Returns the thresholds that are enabled. As in the kubelet, `0%` and `100%` disable a signal.
     pub fn active(&self) -> impl Iterator<Item = (Signal, Amount)> {
         let off = [Amount::Percent(0.0), Amount::Percent(100.0)];
         let all = self.0.iter().copied();
@@ -155,7 +155,7 @@ impl Thresholds {
         found.map_or(0, |(_, amount)| amount.of(all))
     }
 
-    /// How much must stay free of `all`, by the strictest signal of a resource.
+    /// Returns how much of a resource with the capacity `all` must stay free, according to its strictest threshold.
     pub fn least(&self, resource: Resource, all: u64) -> u64 {
         let of_it = self.active().filter(|(s, _)| s.resource() == resource);
         of_it.map(|(_, amount)| amount.of(all)).max().unwrap_or(0)
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn invalid_threshold_error_names_the_problem() {
         assert!(refused("nodefs.available").contains("expected SIGNAL<QUANTITY"));
         assert!(
             refused("nodefs.free<5%").starts_with("unsupported eviction signal \"nodefs.free\"")
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_is_printed_again() {
+    fn parsed_thresholds_print_as_the_same_text() {
         assert_eq!(
             Thresholds::default_hard().to_string(),
             Thresholds::DEFAULT_HARD

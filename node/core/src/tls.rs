@@ -36,7 +36,7 @@ fn certificates(pem: &Pem) -> Result<Vec<CertificateDer<'static>>, AgentError> {
     Ok(list)
 }
 
-/// How long a certificate is still good, in seconds; less than none once it has expired.
+/// Returns the seconds until a certificate expires; negative once it has expired.
 pub fn seconds_left(pem: &Pem) -> Option<f64> {
     let own = certificates(pem).ok()?.into_iter().next()?;
     let (_, certificate) = X509Certificate::from_der(&own).ok()?;
@@ -76,7 +76,7 @@ pub fn master_client(ca: &Pem) -> Result<ConfigBuilder<ClientConfig, WantsClient
         .with_custom_certificate_verifier(Arc::new(master_verifier(ca)?)))
 }
 
-/// The agent as a client of masters: trusts `ca` alone, shows `identity`, prefers HTTP/2.
+/// Returns the agent's TLS configuration as a client of the masters: it trusts only `ca`, presents `identity`, and prefers HTTP/2.
 pub fn client_config(ca: &Pem, identity: &Identity) -> Result<ClientConfig, AgentError> {
     let what = "client identity";
     let mut config = master_client(ca)?
@@ -86,7 +86,7 @@ pub fn client_config(ca: &Pem, identity: &Identity) -> Result<ClientConfig, Agen
     Ok(config)
 }
 
-/// The agent as a server, and the CA of its clients.
+/// The agent's TLS server configuration, and the CA that verifies its clients.
 pub struct Listener {
     pub config: ServerConfig,
     pub trust: ClientCa,
@@ -96,7 +96,7 @@ pub struct Listener {
 pub struct ClientCa(TrustedCas);
 
 impl ClientCa {
-    /// Whether the chain, the peer's own certificate first, is good now.
+    /// Returns whether a client's certificate chain, leaf certificate first, is currently valid.
     pub fn verifies(&self, chain: &[CertificateDer<'_>]) -> bool {
         chain.split_first().is_some_and(|(own, others)| {
             let now = UnixTime::now();
@@ -105,8 +105,8 @@ impl ClientCa {
     }
 }
 
-/// The agent as a server. In the handshake a client only proves that it holds its certificate's key: a client that is not signed by
-/// `client_ca` gets an HTTP response, not a broken connection.
+/// Builds the agent's TLS server configuration. The handshake only checks that a client holds its certificate's key, so a client that is
+/// not signed by `client_ca` gets an HTTP response instead of a broken connection.
 pub fn server_config(identity: &Identity, client_ca: &Pem) -> Result<Listener, AgentError> {
     let what = "serving identity";
     let cas = TrustedCas::new(certificates(client_ca)?).at_any_time();
@@ -124,7 +124,7 @@ pub fn server_config(identity: &Identity, client_ca: &Pem) -> Result<Listener, A
     Ok(Listener { config, trust })
 }
 
-/// A client that trusts every certificate: what probes of a pod's own HTTPS port do.
+/// Returns a TLS client configuration that accepts every certificate, for HTTPS probes of a pod.
 pub fn unverified_client_config() -> ClientConfig {
     SkipVerify::certificate_and_signature().client_config()
 }

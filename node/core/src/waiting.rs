@@ -1,6 +1,6 @@
 //! The reason and message with which a status explains a delay.
 
-/// Why a container does not run, in status' words.
+/// The reason and message with which a container's status explains why it is not running.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Waiting {
     pub reason: String,

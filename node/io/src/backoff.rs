@@ -1,4 +1,4 @@
-//! How long a watch waits after an error. kube's default grows to a minute, for which a node would stay deaf after an outage.
+//! The backoff of a watch after an error. kube's default grows to a minute, during which a node would miss changes after an outage.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::time::Instant;
 const FIRST: Duration = Duration::from_millis(400);
 const LONGEST: Duration = Duration::from_secs(5);
 
-/// Doubles, with jitter, so that the nodes of a cluster do not all come back at once.
+/// A watch backoff that doubles, with jitter, so that the nodes of a cluster do not all reconnect at once.
 #[derive(Debug)]
 pub struct WatchBackoff {
     backoff: Backoff,
@@ -38,7 +38,8 @@ impl Iterator for WatchBackoff {
 }
 
 impl kube::runtime::utils::Backoff for WatchBackoff {
-    /// Only time resets it: a watcher reports the start of each list as a success, also if the list then fails.
+    /// Does nothing: only elapsed time resets this backoff. A watcher reports the start of each list as a success, even if the list then
+    /// fails.
     fn reset(&mut self) {}
 }
 
@@ -47,7 +48,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn it_grows_to_a_few_seconds_and_begins_again_after_a_quiet_time() {
+    async fn backoff_grows_to_a_few_seconds_and_resets_after_a_quiet_period() {
         let mut backoff = WatchBackoff::default();
         let twentieth = backoff.nth(19).unwrap();
         assert!((LONGEST / 2..=LONGEST).contains(&twentieth));

@@ -1,6 +1,6 @@
-//! Accepts connections and speaks HTTP/1.1 over them, within limits: for every port that the agent serves.
+//! Accepts connections and serves HTTP/1.1 on them, with limits, for every port of the agent.
 //!
-//! It must not know what is asked or who asks.
+//! This module must not know the content of requests or who sends them.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -18,19 +18,20 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-/// The most connections of a port at a time; further ones wait in the kernel.
+/// The maximum number of concurrent connections per port; further connections wait in the kernel's backlog.
 const MAX_CONNECTIONS: usize = 2048;
-/// The most connections from one address; further ones are closed. A master asks for its users from one.
+/// The maximum number of connections from one address; further connections are closed. A master sends the requests of all its users from
+/// one address.
 const MAX_CONNECTIONS_FROM_ONE: usize = 1024;
 /// How many connections may wait in the kernel.
 const BACKLOG: u32 = 1024;
-/// The longest head of a request, in bytes: a URL ends at 64 KiB, and has the command of an exec in it.
+/// The maximum size of a request's head, in bytes. A URL may be up to 64 KiB long, and contains the command of an exec.
 const MAX_HEAD_BYTES: usize = 128 << 10;
 /// How long a peer may take to send a request's headers.
 const HEADER_LIMIT: Duration = Duration::from_secs(30);
-/// The first wait for a port that another program has; each further one is twice as long.
+/// The initial backoff for binding a port that another program uses; it doubles with each retry.
 const FIRST_RETRY: Duration = Duration::from_secs(1);
-/// The longest such wait.
+/// The maximum backoff for binding a port that another program uses.
 const LAST_RETRY: Duration = Duration::from_secs(30);
 
 /// A port cannot be bound.
@@ -41,7 +42,7 @@ pub struct ListenError {
     source: std::io::Error,
 }
 
-/// A port on all addresses of both families, for [`bind`]; of IPv4 where the kernel has no IPv6.
+/// Returns the wildcard address of both IP families with `port`, for [`bind`]. It is IPv4 only if the kernel has no IPv6.
 pub fn all_addresses(port: u16) -> SocketAddr {
     match TcpSocket::new_v6() {
         Ok(_) => (Ipv6Addr::UNSPECIFIED, port).into(),
@@ -49,7 +50,7 @@ pub fn all_addresses(port: u16) -> SocketAddr {
     }
 }
 
-/// `::` takes IPv4 too, whatever `net.ipv6.bindv6only` says.
+/// Opens a TCP listener. On `::` it also accepts IPv4, regardless of `net.ipv6.bindv6only`.
 async fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
     if address.ip() != Ipv6Addr::UNSPECIFIED {
         return TcpListener::bind(address).await;
@@ -67,7 +68,7 @@ pub async fn bind(address: SocketAddr) -> Result<TcpListener, ListenError> {
     bound.map_err(|source| ListenError { address, source })
 }
 
-/// The same for a port without which the node still works: waits until it is free.
+/// Binds a TCP listener, retrying until the port is free. Use it for ports without which the node still works.
 pub async fn bind_with_retry(address: SocketAddr, what: &str) -> TcpListener {
     let mut backoff = Backoff::new(FIRST_RETRY, LAST_RETRY);
     loop {
@@ -132,7 +133,7 @@ pub async fn accept<F>(
     }
 }
 
-/// Serves the requests of one connection; `mark` adds what is known of the peer to each.
+/// Serves the HTTP requests of one connection. `mark` adds information about the peer to each request.
 pub async fn speak<S, M>(stream: S, router: Router, mark: M)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -154,7 +155,7 @@ where
     }
 }
 
-/// Connections by the peer's address.
+/// The number of open connections by peer address.
 #[derive(Clone, Default)]
 struct Peers(Arc<Mutex<HashMap<IpAddr, usize>>>);
 

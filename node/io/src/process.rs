@@ -13,7 +13,7 @@ use tokio::net::UnixStream;
 /// How long a process may take to end after SIGTERM before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A living process whose end can be awaited.
+/// A running process whose exit can be awaited.
 #[derive(Debug)]
 pub struct Process {
     pid: Pid,
@@ -42,7 +42,7 @@ impl Process {
         self.pid.as_raw_nonzero().get()
     }
 
-    /// Whether a signal has stopped it.
+    /// Returns whether the process is stopped by a signal.
     pub fn is_stopped(&self) -> bool {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid()));
         let stat = stat.unwrap_or_default();
@@ -61,7 +61,7 @@ impl Process {
         );
     }
 
-    /// One that has ended needs none.
+    /// Sends a signal to the process. Does nothing if the process has exited.
     pub fn signal(&self, signal: Signal) {
         let _ = pidfd_send_signal(self.pidfd.get_ref(), signal);
     }

@@ -1,4 +1,4 @@
-//! Finds the host's programs, and shortens what they print.
+//! Finds the host's programs, and truncates their output.
 
 use std::path::PathBuf;
 
@@ -12,9 +12,11 @@ const PROGRAM_DIRS: [&str; 6] = [
     "/bin",
 ];
 
-/// The programs of Xebec's node archive. They come before the host's, whose `mount` and `losetup` may be those of busybox.
+/// The directory of the programs in Xebec's node archive. They take precedence over the host's, whose `mount` and `losetup` may be those of
+/// busybox.
 const ARCHIVE_DIR: &str = "/opt/xebec/libexec";
-/// Those that come after the host's. An older `nft` of the host may fail to read what a newer one has written.
+/// The directory of the node archive's programs that are used only if the host lacks them. An older `nft` on the host may fail to read what
+/// a newer one has written.
 const ARCHIVE_FALLBACK_DIR: &str = "/opt/xebec/libexec/fallback";
 
 fn directories() -> Vec<PathBuf> {
@@ -39,7 +41,7 @@ pub fn program_path() -> std::ffi::OsString {
     std::env::join_paths(directories()).expect("no part of a PATH contains a colon")
 }
 
-/// Cuts a text to a number of bytes, between two characters.
+/// Truncates text to at most `max_bytes`, at a character boundary.
 pub fn truncate(text: &mut String, max_bytes: usize) {
     let end = (0..=max_bytes)
         .rev()

@@ -30,7 +30,7 @@ pub trait NodeAgent: Send + Sync {
     /// Passes the node's podCIDR to the container runtime (CRI's `UpdateRuntimeConfig`).
     async fn update_pod_cidr(&self, pod_cidr: &str) -> Result<(), Box<dyn Error + Send + Sync>>;
 
-    /// Adds these to the host ports that the proxy is given. They redirect DNS queries if another program has port 53.
+    /// Adds DNS redirects to the host ports that the service proxy is given. They redirect DNS queries if another program uses port 53.
     fn set_dns_redirects(&self, redirects: Vec<HostPort>);
 
     /// Returns once a pod with `hostNetwork` has declared this port.

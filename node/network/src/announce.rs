@@ -36,16 +36,16 @@ use crate::error::NetworkError;
 /// Why an address cannot be announced.
 #[derive(Debug, thiserror::Error)]
 pub enum AnnounceError {
-    /// ARP and NDP reach only the own link.
+    /// The address is in no local subnet, and ARP and NDP reach only the local link.
     #[error("no Ethernet interface of this machine is in the subnet of {0}")]
     NoSubnet(IpAddr),
     /// The address is not free.
     #[error("{0} is this machine's own address on {1}")]
     Assigned(IpAddr, String),
-    /// Somebody else responds to ARP or NDP for it.
+    /// Another host responds to ARP or NDP for the address.
     #[error("{0} is in use by the host with the MAC address {mac}", mac = packets::mac_text(.1))]
     InUse(IpAddr, [u8; 6]),
-    /// The network's or the broadcast address.
+    /// The address is the subnet's network address or broadcast address.
     #[error("{0} is reserved in the subnet {1}")]
     Reserved(IpAddr, ipnet::IpNet),
     /// The kernel refused a packet socket or a packet.

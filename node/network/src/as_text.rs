@@ -1,4 +1,4 @@
-//! Stores lists of CIDRs as their text, for `#[serde(with)]`; [`one`] does it for a single one.
+//! Serializes lists of CIDRs as text, for `#[serde(with)]`; [`one`] does the same for a single CIDR.
 
 use std::fmt::Display;
 use std::str::FromStr;

@@ -1,6 +1,6 @@
-//! What the agent last heard from the API about Services and nodes, on disk for a start while no master responds.
+//! Checkpoints on disk of the last known Services and nodes, for a start while no master responds.
 //!
-//! A checkpoint may be stale or missing, as after a full disk: it restores what is gone, and never overrules what is there.
+//! A checkpoint may be stale or missing, as after a full disk. It is used to restore missing state, and never overrides existing state.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,7 +13,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The shortest time between two writes.
 const MIN_INTERVAL: Duration = Duration::from_secs(5);
-/// A large checkpoint is written less often, so that a busy cluster does not wear out the disks of its nodes.
+/// The average write rate of a checkpoint. A large checkpoint is written less often, so that a busy cluster does not wear out the disks of
+/// its nodes.
 const BYTES_PER_SECOND: u64 = 50_000;
 
 /// A JSON file in `DATA_DIR/agent/network`.
@@ -25,7 +26,7 @@ impl Checkpoint {
         Checkpoint(agent_dir.join("network").join(name))
     }
 
-    /// None if it is missing or unreadable.
+    /// Reads the checkpoint, or returns `None` if it is missing or unreadable.
     pub(crate) fn load<T: DeserializeOwned>(&self) -> Option<T> {
         let parsed = serde_json::from_slice(&std::fs::read(&self.0).ok()?);
         let path = self.0.display();
@@ -35,7 +36,7 @@ impl Checkpoint {
         parsed.ok()
     }
 
-    /// Gives its size in bytes.
+    /// Writes the checkpoint and returns its size in bytes.
     pub(crate) fn save(&self, value: &impl Serialize) -> std::io::Result<u64> {
         let bytes = serde_json::to_vec(value)?;
         atomic_file::write_private(&self.0, &bytes)?;
@@ -47,7 +48,7 @@ impl Checkpoint {
         let _ = std::fs::remove_file(&self.0);
     }
 
-    /// Saves what `current` gives whenever that has changed, and a last time at `stop`. It gives none while nothing is known.
+    /// Saves the value of `current` whenever it has changed, and a last time at `stop`. `current` returns `None` while nothing is known.
     pub(crate) async fn keep_saved<T>(
         &self,
         stop: &CancellationToken,
@@ -84,7 +85,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_last_value_is_saved_at_the_stop_and_damage_is_ignored() {
+    async fn checkpoint_is_saved_on_stop_and_a_corrupt_file_is_ignored() {
         let dir = tempfile::tempdir().expect("a directory");
         let (file, stop) = (
             Checkpoint::new(dir.path(), "a.json"),

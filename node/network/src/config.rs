@@ -8,26 +8,26 @@ use ipnet::IpNet;
 
 use crate::family::IpFamily;
 
-/// The name of the bridge that pods hang on.
+/// The name of the bridge that pods are attached to.
 pub(crate) const BRIDGE: &str = "xebec0";
 
 /// How Service rules reach the kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ProxyMode {
-    /// One `nft` transaction.
+    /// Applies the rules in one `nft` transaction.
     #[default]
     Nftables,
-    /// One `iptables-restore`.
+    /// Applies the rules with one run of `iptables-restore`.
     Iptables,
 }
 
 /// How packets reach the pods of other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Backend {
-    /// Routes where they are seen to work, VXLAN elsewhere.
+    /// Uses direct routes where they are verified to work, and VXLAN elsewhere.
     #[default]
     Auto,
-    /// Routes by way of the other node's address.
+    /// Uses direct routes with the other node's address as the gateway.
     Routes,
     /// Always VXLAN.
     Vxlan,
@@ -70,7 +70,7 @@ pub struct Config {
     pub cluster_dns: Vec<IpAddr>,
     /// The cluster's domain, without a final dot.
     pub cluster_domain: String,
-    /// The file that names the resolvers of other names, if it is not the host's.
+    /// The `resolv.conf` that lists the upstream resolvers, if it is not the host's.
     pub resolv_conf: Option<PathBuf>,
     /// How packets reach the pods of other nodes.
     pub backend: Backend,

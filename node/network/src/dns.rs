@@ -35,11 +35,11 @@ pub use process::halt;
 pub use resolv_conf::host_resolv_conf;
 pub(crate) use supervisor::{Sources, Supervisor};
 
-/// The port that clients ask.
+/// The port that DNS clients send queries to.
 pub(crate) const PORT: u16 = 53;
 
 /// The subcommand with which the agent starts its own binary as the cluster DNS, with the flags `--agent-dir`, `--cluster-domain` and
-/// `--log-level`. A binary that runs an agent must lead it to [`serve_cluster_dns`].
+/// `--log-level`. A binary that runs an agent must dispatch it to [`serve_cluster_dns`].
 pub const COMMAND: &str = "cluster-dns";
 
 /// Where the cluster DNS listens and what it answers for.
@@ -47,11 +47,11 @@ pub const COMMAND: &str = "cluster-dns";
 pub(crate) struct DnsConfig {
     /// The addresses of the cluster DNS.
     pub(crate) addresses: Vec<IpAddr>,
-    /// The file that names the resolvers of other names, if it is not the host's.
+    /// The `resolv.conf` that lists the upstream resolvers, if it is not the host's.
     pub(crate) resolv_conf: Option<PathBuf>,
     /// The cluster's domain, without a final dot.
     pub(crate) cluster_domain: String,
-    /// `DATA_DIR/agent`, by which the process is known as this agent's.
+    /// `DATA_DIR/agent`, which identifies the DNS process as this agent's.
     pub(crate) agent_dir: PathBuf,
 }
 
@@ -61,7 +61,7 @@ pub enum DnsError {
     /// No port of the address can be bound.
     #[error("cluster DNS cannot listen on {address} ({protocol}): {source}")]
     Listen {
-        /// The address asked for.
+        /// The address that could not be bound.
         address: SocketAddr,
         /// `UDP` or `TCP`.
         protocol: &'static str,
@@ -72,7 +72,7 @@ pub enum DnsError {
     /// The cluster domain is not a domain name.
     #[error("cluster domain {0:?} is not a domain name")]
     Domain(String),
-    /// Its sockets are none, as when somebody runs the subcommand by hand.
+    /// The DNS process cannot use the sockets that it should get from the agent, as when somebody runs the subcommand by hand.
     #[error("cluster DNS cannot use the sockets that the node agent gives it")]
     Start(#[source] std::io::Error),
 }
@@ -84,7 +84,7 @@ fn zone(cluster_domain: &str) -> Result<Name, DnsError> {
     Ok(zone)
 }
 
-/// Serves these Services in this process, for tests: their binary has no [`COMMAND`].
+/// Serves DNS for these Services in the current process. This is for tests, whose binary has no [`COMMAND`].
 #[cfg(any(test, feature = "testbed"))]
 pub async fn serve_here(
     address: IpAddr,

@@ -16,16 +16,16 @@ pub enum NetworkError {
         /// The Debian and Ubuntu package that has it.
         package: &'static str,
     },
-    /// `firewall-cmd` failed; the text is its own.
+    /// `firewall-cmd` failed; the text is its error message.
     #[error("firewall-cmd failed: {0}")]
     Firewalld(String),
-    /// A pod network must hold a gateway and at least one pod.
+    /// The pod CIDR is too small to hold a gateway and at least one pod.
     #[error("pod network {0} is too small: it needs at least 4 addresses")]
     TooSmall(IpNet),
     /// The kernel refused a change over netlink.
     #[error("cannot {action}: {source}")]
     Netlink {
-        /// What was tried.
+        /// The action that was attempted.
         action: String,
         /// The kernel's error.
         #[source]
@@ -40,25 +40,25 @@ pub enum NetworkError {
     /// The machine's own routes do not lead to another node.
     #[error("no route to the node {node} at {address}")]
     NoRoute {
-        /// Its name.
+        /// The name of the unreachable node.
         node: String,
-        /// Its InternalIP.
+        /// The InternalIP of the unreachable node.
         address: IpAddr,
     },
-    /// Another node has no address but those of this one.
+    /// Another node has only addresses that this node also has.
     #[error("the node {node} has the same address as this one, {address}")]
     DuplicateAddress {
-        /// Its name.
+        /// The name of the unreachable node.
         node: String,
-        /// The InternalIP of both.
+        /// The InternalIP that both nodes have.
         address: IpAddr,
     },
     /// Two nodes give their pods the same addresses.
     #[error("the podCIDR {pod_cidr} of the node {node} overlaps that of this one")]
     OverlappingPodCidr {
-        /// Its name.
+        /// The name of the unreachable node.
         node: String,
-        /// Its range.
+        /// The pod CIDR of the other node.
         pod_cidr: IpNet,
     },
     /// The machine uses addresses of pods or Services for something else.
@@ -66,7 +66,7 @@ pub enum NetworkError {
     OverlappingNetwork {
         /// The device's name.
         device: String,
-        /// Its address, with the length of its subnet.
+        /// The device's address, with the prefix length of its subnet.
         network: IpNet,
         /// The cluster CIDR or the service CIDR.
         range: IpNet,
@@ -74,7 +74,7 @@ pub enum NetworkError {
     /// Another program's device or socket has the port of a tunnel.
     #[error("the UDP port of the device {0} is in use")]
     TunnelPortInUse(&'static str),
-    /// Only a tunnel would lead to a node.
+    /// A node is not on the local link, so only a tunnel could reach it.
     #[error("the node {0} is behind a router, where --network-backend=routes does not lead")]
     NotOnLink(String),
     /// A node has not published a key.
@@ -85,10 +85,10 @@ pub enum NetworkError {
     /// `--network-interface` names nothing usable.
     #[error("the device {0} of --network-interface is missing or has no address")]
     NoInterface(String),
-    /// The kernel cannot make a kind of device.
+    /// The kernel lacks the module to create a type of network device.
     #[error("the kernel has no module {0}")]
     NoModule(&'static str),
-    /// What `wg` complained of.
+    /// `wg` failed; the text is its error message.
     #[error("wg failed: {0}")]
     WireGuard(String),
     /// The sockets for probes between nodes cannot be opened.
@@ -105,19 +105,19 @@ pub enum NetworkError {
     Nft {
         /// The table that was to be changed.
         table: &'static str,
-        /// What `nft` said, shortened.
+        /// The error message of `nft`, truncated.
         reason: String,
     },
     /// `iptables` or `iptables-restore` refused rules.
     #[error("iptables failed: {reason}")]
     Iptables {
-        /// What it said, shortened.
+        /// The program's error message, truncated.
         reason: String,
     },
     /// A file, socket or kernel setting could not be read or written.
     #[error("{action} {path}: {source}")]
     File {
-        /// What was tried, as a verb.
+        /// The action that was attempted, as a verb.
         action: &'static str,
         /// The file.
         path: PathBuf,

@@ -1,4 +1,5 @@
-//! What the cluster has decided about this node, kept on disk: the pod network comes up before a master responds.
+//! The fields of this node's Node object that the cluster sets. They are kept on disk, so that the pod network comes up before a master
+//! responds.
 //!
 //! Upstream: `pkg/proxy/node.go`.
 
@@ -9,30 +10,30 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use serde::{Deserialize, Serialize};
 
-/// In the agent's directory.
+/// The name of the file in the agent's directory that stores the `LocalNode`.
 const FILE: &str = "node.json";
-/// The zone that a node is in.
+/// The label that names a node's zone.
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
-/// Keeps load balancers away from a node.
+/// The label that excludes a node from external load balancers.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
-/// With `true`, the node serves LoadBalancer Services at all its addresses, as a node of k3s does.
+/// The node label that, with the value `true`, makes the node serve LoadBalancer Services at all its addresses, as a node of k3s does.
 const ALL_ADDRESSES: &str = "xebec.io/load-balancer-all-addresses";
-/// The cluster autoscaler marks nodes with it that it is about to remove.
+/// The taint with which the cluster autoscaler marks nodes that it is about to remove.
 const TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
 
-/// The part of the node's object that others decide.
+/// The fields of this node's Node object that other components set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Stored", into = "Stored")]
 pub struct LocalNode {
-    /// The node's shares of pod addresses, once it has them: one of each family, the primary first.
+    /// The node's pod CIDRs, once they are assigned: one for each IP family, the primary first.
     pub pod_cidrs: Vec<IpNet>,
-    /// Empty if it is in none.
+    /// The node's zone, or empty if it has none.
     pub zone: String,
     /// Whether load balancers may send new connections here.
     pub eligible: bool,
-    /// Whether it is labelled not to announce the addresses of load balancers.
+    /// Whether the node is labelled not to announce the addresses of load balancers.
     pub excluded: bool,
-    /// Whether it is labelled to serve load balancers at all its addresses.
+    /// Whether the node is labelled to serve load balancers at all its addresses.
     pub serves_all_addresses: bool,
 }
 
@@ -48,7 +49,7 @@ impl Default for LocalNode {
     }
 }
 
-/// The file. Version 0.2 writes and reads `podCidr` alone.
+/// The format of `node.json`. Version 0.2 writes and reads only `podCidr`.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Stored {
@@ -85,7 +86,7 @@ impl From<LocalNode> for Stored {
     }
 }
 
-/// The list, or else the single one.
+/// Parses the list of pod CIDRs, or the single pod CIDR if the list is empty.
 fn pod_cidrs(list: &[String], single: &Option<String>) -> Vec<IpNet> {
     let texts = if list.is_empty() {
         single.as_slice()
@@ -121,7 +122,8 @@ impl LocalNode {
         }
     }
 
-    /// The range stays until there is another one: pods have addresses from it.
+    /// Returns the state from a newer Node object. If that has no pod CIDRs, the current ones are kept, since pods have addresses from
+    /// them.
     pub fn updated(&self, node: &Node) -> LocalNode {
         let mut now = LocalNode::of(node);
         if now.pod_cidrs.is_empty() {
@@ -130,13 +132,13 @@ impl LocalNode {
         now
     }
 
-    /// What cannot be read is as if nothing had been known.
+    /// Loads the saved state. A missing or unreadable file is treated as if nothing were known.
     pub fn load(agent_dir: &Path) -> LocalNode {
         let text = std::fs::read(agent_dir.join(FILE)).unwrap_or_default();
         serde_json::from_slice(&text).unwrap_or_default()
     }
 
-    /// Writes the file if it says something else. On a full disk that is left to the next call.
+    /// Writes the file if its content differs. On a full disk, the write is left to the next call.
     pub fn save(&self, agent_dir: &Path) {
         if LocalNode::load(agent_dir) == *self {
             return;
@@ -156,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_range_outlasts_a_restart_and_a_node_without_one() {
+    fn pod_cidr_survives_a_restart_and_a_node_object_without_it() {
         let directory = tempfile::tempdir().unwrap();
         let node = |cidr: Option<&str>| -> Node {
             serde_json::from_value(json!({"metadata": {}, "spec": {"podCIDR": cidr}})).unwrap()
@@ -170,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_decide_is_read() {
+    fn pod_cidr_zone_and_eligibility_are_read_from_the_node() {
         let own = |node: serde_json::Value| {
             let node = serde_json::from_value(node).expect("a node");
             LocalNode::of(&node)
@@ -193,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_is_shared_with_versions_that_know_one_range() {
+    fn node_file_is_compatible_with_versions_that_know_one_pod_cidr() {
         let old = json!({"podCidr": "10.42.1.0/24", "zone": "north", "eligible": false});
         let mut node: LocalNode = serde_json::from_value(old).unwrap();
         assert_eq!(node.pod_cidr_text().as_deref(), Some("10.42.1.0/24"));

@@ -48,7 +48,7 @@ pub struct NetworkConfig {
     pub cluster_dns: Vec<IpAddr>,
     /// Whether the node serves the cluster DNS, and so carries its addresses.
     pub dns: bool,
-    /// [`CNI_RESULTS`], but in tests.
+    /// The directory of the runtime's CNI results: [`CNI_RESULTS`], except in tests.
     pub cni_results: PathBuf,
 }
 

@@ -50,7 +50,7 @@ const NAME: &str = "xebec-policy";
 const FILTER_TABLE: &str = "inet xebec-policy";
 const BRIDGE_TABLE: &str = "bridge xebec-policy";
 
-/// What the rules need to know of the node.
+/// The node's settings that the NetworkPolicy rules depend on.
 #[derive(Debug, Clone)]
 pub(crate) struct PolicyConfig {
     node_name: String,
@@ -58,7 +58,7 @@ pub(crate) struct PolicyConfig {
     cluster_cidrs: Vec<ipnet::IpNet>,
     /// The addresses of the built-in cluster DNS.
     cluster_dns: Vec<IpAddr>,
-    /// Where the runtime records sandboxes; none if pods are not on our bridge.
+    /// The directory in which the runtime records sandboxes, or `None` if pods are not on our bridge.
     cni_results: Option<PathBuf>,
 }
 

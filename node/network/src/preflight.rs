@@ -14,7 +14,7 @@ use crate::{policy, routes};
 const RULES_FIX: &str =
     "install nftables 1.0.6 or newer, and the kernel modules that the check `kernel` names";
 
-/// What a node would be started with.
+/// The settings that a node would be started with, for the network's preflight check.
 pub struct Preflight {
     /// The cluster's settings, or the defaults where they are not known yet.
     pub settings: ClusterSettings,
@@ -26,18 +26,18 @@ pub struct Preflight {
     pub has_own_runtime: bool,
 }
 
-/// Something that would not work.
+/// A problem that the network's preflight check has found.
 pub struct PreflightProblem {
     /// Whether the node would not become Ready, or could not start pods.
     pub is_fatal: bool,
-    /// What fails, and why.
+    /// A description of what fails, and why.
     pub cause: String,
-    /// What an operator can do about it.
+    /// The advice on how an operator can fix the problem.
     pub fix: String,
 }
 
 impl Preflight {
-    /// Changes nothing on the machine. Without root, no rules are tried.
+    /// Checks whether the node's network would work, without changing the machine. Without root, no rules are tried.
     pub async fn run(self) -> Vec<PreflightProblem> {
         let config = self.config();
         let observed = async { Observed::read(&connect()?).await };

@@ -47,7 +47,7 @@ pub(crate) use metrics::router as metrics_router;
 pub(crate) use startup::Saved;
 pub(crate) use trial::trial;
 
-/// What the proxy must know of this node and the cluster, for one address family.
+/// The settings of this node and the cluster that the proxy needs, for one address family.
 #[derive(Debug, Clone)]
 pub struct ProxyConfig {
     /// How rules are put into the kernel.
@@ -69,7 +69,7 @@ pub struct ProxyConfig {
 }
 
 impl ProxyConfig {
-    /// One for each of the cluster's families.
+    /// Returns one proxy configuration for each of the cluster's IP families.
     pub(crate) async fn of(config: &Config) -> Vec<ProxyConfig> {
         let endpoint_maps = nft::is_at_least(nftables::ENDPOINT_MAPS_SINCE).await;
         let services = config.service_proxy;
@@ -102,7 +102,7 @@ impl ProxyConfig {
         IpFamily::of(self.cluster_cidr.addr())
     }
 
-    /// The node `a` in the cluster of the tests.
+    /// Returns the configuration of the node `a` in the tests' cluster.
     #[cfg(any(test, feature = "testbed"))]
     pub(crate) fn example(mode: ProxyMode, family: IpFamily) -> ProxyConfig {
         let [node, pods, services, dns] = match family {
@@ -125,9 +125,9 @@ impl ProxyConfig {
 /// What the proxy watches, and where it reports.
 pub(crate) struct ProxyInputs {
     pub(crate) services: Arc<ServiceCache>,
-    /// The checkpoint of the former run.
+    /// The checkpoint from the previous run of the agent.
     pub(crate) saved: Option<Saved>,
-    /// What the pods on this node ask for.
+    /// The host ports that the pods on this node request.
     pub(crate) host_ports: watch::Receiver<Vec<HostPort>>,
     pub(crate) node: watch::Receiver<LocalNode>,
     pub(crate) health: Health,
@@ -137,7 +137,7 @@ pub(crate) struct ProxyInputs {
 
 #[cfg(any(test, feature = "testbed"))]
 impl ProxyInputs {
-    /// Services, and nothing else.
+    /// Creates inputs that have only Services, and nothing else.
     pub(crate) fn alone(services: Arc<ServiceCache>, agent: Arc<dyn NodeAgent>) -> ProxyInputs {
         ProxyInputs {
             services,

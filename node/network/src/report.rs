@@ -13,7 +13,7 @@ pub(crate) const POLL_PERIOD: Duration = Duration::from_secs(3);
 /// a round can wait tens of seconds for the kernel's lock on network devices, and that must not make the node NotReady.
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_secs(60);
 
-/// Says whether the round succeeded.
+/// Runs a reconciliation round, reports its result in `check`, and returns whether it succeeded.
 pub(crate) async fn report(
     check: &Check,
     round: impl Future<Output = Result<(), NetworkError>>,
@@ -42,7 +42,7 @@ pub(crate) fn record(check: &Check, error: Option<&NetworkError>) {
     }
 }
 
-/// What an operator can do about an error, where that follows from it.
+/// Returns advice on how an operator can fix an error, if the error implies any.
 pub(crate) fn fix(error: &NetworkError) -> Option<String> {
     Some(match error {
         NetworkError::NotInstalled { package, .. } => format!("install the package {package}"),

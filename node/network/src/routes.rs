@@ -77,17 +77,17 @@ impl From<&Config> for RoutesConfig {
     }
 }
 
-/// Where the outcome of each round goes.
+/// The destinations to which the result of each round is reported.
 pub(crate) struct Outputs {
-    /// This node's own failures.
+    /// The health check for this node's own failures.
     pub(crate) check: Check,
-    /// What concerns some other nodes. It does not decide readiness.
+    /// The health check for failures that concern only some other nodes. It does not affect readiness.
     pub(crate) peers: Check,
-    /// What this node's object should say.
+    /// The network information that this node's Node object should have.
     pub(crate) published: watch::Sender<Option<Published>>,
 }
 
-/// Keeps a route to every other node's pods, for ever. Until `listed` has the nodes, those of the checkpoint count.
+/// Keeps a route to every other node's pods, forever. Until `listed` has the nodes, those from the checkpoint are used.
 pub(crate) async fn run(
     config: &RoutesConfig,
     mut listed: watch::Receiver<Option<Nodes>>,
@@ -155,7 +155,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Wakes the receivers only if the value is another one.
+/// Sends `value`, and so wakes the receivers, only if it differs from the current value.
 fn set<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
     if *sender.borrow() != value {
         sender.send_replace(value);

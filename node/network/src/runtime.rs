@@ -32,23 +32,23 @@ use crate::services::ServiceCache;
 const TASK_FIX: &str = "it restarts automatically; if this lasts, see the agent's log";
 const KERNEL_FIX: &str = "run `xebec check`, which names missing programs and kernel modules";
 
-/// What the node's network is made from.
+/// The inputs from which the node's network is started.
 pub struct Network {
     /// Fixed for one run of the agent.
     pub config: Config,
-    /// For the watches of Services, EndpointSlices and Nodes.
+    /// The API client for the watches of Services, EndpointSlices and Nodes.
     pub client: kube::Client,
-    /// Gets a check for each part.
+    /// The health registry, in which each part of the network registers a check.
     pub health: health::Health,
-    /// The agent that runs it.
+    /// The node agent that runs the network.
     pub agent: Arc<dyn NodeAgent>,
     /// This node's podCIDR and zone.
     pub local_node: watch::Receiver<LocalNode>,
-    /// Filled from the API by [`start`].
+    /// The cache of Services, which [`start`] fills from the API.
     pub services: Arc<ServiceCache>,
     /// The host ports of this node's pods, and the redirects of the cluster DNS.
     pub host_ports: watch::Receiver<Vec<HostPort>>,
-    /// Where pods wait for the rules of NetworkPolicies.
+    /// The gate at which pods wait for the rules of NetworkPolicies.
     pub policy_gate: Arc<PolicyGate>,
 }
 
@@ -65,11 +65,11 @@ enum TaskError {
 
 type TaskResult = Result<(), TaskError>;
 
-/// What the tasks share.
+/// The state that the network's tasks share.
 struct Shared {
     network: Network,
     nodes: watch::Sender<Option<Nodes>>,
-    /// What this node's object should say of its network.
+    /// The network information that this node's Node object should have.
     published: watch::Sender<Option<Published>>,
     balancing: watch::Sender<Balancing>,
     saved_nodes: Checkpoint,
@@ -79,7 +79,7 @@ struct Shared {
     stop: CancellationToken,
 }
 
-/// Everything runs until `stop`. Devices, rules and the DNS process stay after that.
+/// Starts all network tasks, which run until `stop`. Devices, rules and the DNS process remain after that.
 pub fn start(tasks: &TaskTracker, network: Network, stop: &CancellationToken) {
     let config = network.config.clone();
     let shared = &Arc::new(Shared {
@@ -211,7 +211,7 @@ impl Shared {
         Ok(self.service_cidrs.follow(run).await?)
     }
 
-    /// Never returns.
+    /// Runs the check that pods can reach the API, and records an Event when it begins to fail. Never returns.
     async fn probe_api(&self, network: &NetworkConfig) {
         let name = &self.network.config.node_name;
         let warn = |message| {
@@ -225,7 +225,8 @@ impl Shared {
         pod_network::probe_api(network, &self.check("api-from-pods", KERNEL_FIX), warn).await;
     }
 
-    /// A runtime that makes the pods' network itself needs the podCIDR. While it is down, the check `runtime` says so.
+    /// Passes the podCIDR to the container runtime, which needs it if it sets up the pod network itself. While the runtime is down, the
+    /// check `runtime` reports that.
     async fn update_runtime(&self, pod_cidr: Option<&str>) -> TaskResult {
         while let Some(pod_cidr) = pod_cidr
             && let Err(error) = self.network.agent.update_pod_cidr(pod_cidr).await

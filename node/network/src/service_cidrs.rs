@@ -50,7 +50,7 @@ impl ServiceCidrs {
         }
     }
 
-    /// Lists and watches, for ever.
+    /// Lists and watches the ServiceCIDR objects forever.
     pub(crate) async fn watch(&self, client: kube::Client) {
         let events = watcher(
             kube::Api::<ServiceCIDR>::all(client),
@@ -99,8 +99,8 @@ impl ServiceCidrs {
     }
 }
 
-/// The configured ranges first. A node rejects what it cannot translate in these ranges, so one that includes the node or its pods
-/// is left out: the node would not even hear of its deletion.
+/// Returns the Service ranges to serve, the configured ranges first. A node rejects what it cannot translate in these ranges, so a range
+/// that includes the node or its pods is left out: the node would not even learn of its deletion.
 fn served(config: &Config, texts: &[String]) -> Vec<IpNet> {
     let further: BTreeSet<IpNet> = texts.iter().filter_map(|text| text.parse().ok()).collect();
     let mut ranges = config.service_cidrs.clone();
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn harmless_ranges_are_served_also_after_a_restart_without_permission() {
+    async fn safe_service_cidrs_are_served_also_after_a_restart_without_list_permission() {
         let directory = tempfile::tempdir().unwrap();
         let config = config(directory.path());
         let texts = [

@@ -9,10 +9,11 @@ use node_io::{Process, same_file};
 use rustix::process::Pid;
 use tokio::process::Command;
 
-/// The flag that says whose it is.
+/// The flag that identifies the agent to which a subprocess belongs.
 const AGENT_DIR: &str = "--agent-dir=";
 
-/// Runs a subcommand of this very binary, whatever is at its path by now. `name` is the first word of the command line.
+/// Builds the command that runs a subcommand of the running binary, even if the file at its path was replaced. `name` is the first word of
+/// the command line.
 pub(crate) fn command(name: &str, subcommand: &str, agent_dir: &Path) -> io::Result<Command> {
     let mut owner = OsString::from(AGENT_DIR);
     owner.push(agent_dir.canonicalize()?);

@@ -76,7 +76,7 @@ pub async fn run_proxy(
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// Says why a test that needs the kernel cannot run here.
+/// Returns the reason why a test that needs the kernel and these programs cannot run here, if there is one.
 pub fn missing(programs: &[&str]) -> Option<String> {
     if !nix::unistd::geteuid().is_root() {
         return Some("it must run as root".to_owned());
@@ -115,7 +115,7 @@ impl Namespace {
         namespace
     }
 
-    /// Runs something inside.
+    /// Runs `job` inside the network namespace and returns its result.
     pub fn run<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
         let (result, received) = mpsc::channel();
         let job = Box::new(move || {
@@ -125,7 +125,7 @@ impl Namespace {
         received.recv().expect("the job did not panic")
     }
 
-    /// Runs async code inside, on a runtime that stays on this thread.
+    /// Runs async code inside the network namespace, on a runtime that stays on the namespace's thread.
     pub fn block_on<F>(&self, make: impl FnOnce() -> F + Send + 'static) -> F::Output
     where
         F: Future,

@@ -16,12 +16,12 @@ use tokio::sync::watch;
 use crate::request::{REPLAYED, Verb, classify};
 use crate::store::Store;
 
-/// The lifetime that a replayed token is said to have, so that it is replaced soon after a master has returned.
+/// The lifetime that is reported for a replayed token. It is short, so that the token is replaced soon after a master has returned.
 const REPLAYED_TOKEN_SECONDS: i64 = 20;
 
 type Reply = Response<UnsyncBoxBody<Bytes, kube::Error>>;
 
-/// Wraps the client of the masters.
+/// Wraps the masters' client in one that records responses in `store` and replays them while the node is offline.
 pub fn client(masters: kube::Client, store: Store, offline: watch::Receiver<bool>) -> kube::Client {
     let service = tower::service_fn(move |request| {
         handle(request, masters.clone(), store.clone(), offline.clone())
@@ -97,7 +97,7 @@ async fn record(
     Ok(Response::from_parts(head, Body::from(body).boxed_unsync()))
 }
 
-/// A watch has one event in each line, and a line may come in several frames.
+/// Records the events of a watch response in `store` as they pass through. Each line is one event, and a line may arrive in several frames.
 fn record_events(response: Response<Body>, store: Store, key: String) -> Reply {
     let mut line = Vec::new();
     let mut record = move |data: &[u8]| {

@@ -38,13 +38,13 @@ fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> DirectoryError {
 pub struct Directory {
     path: PathBuf,
     key_file: PathBuf,
-    /// What the files are known to hold, and the content of the key file that they were written with.
+    /// The objects that the files are known to hold, and the content of the key file that they were written with.
     written: Snapshot,
     secret: Vec<u8>,
 }
 
 impl Directory {
-    /// `key_file` is created at the first [`Self::save`] if it is missing.
+    /// Creates a handle to the encrypted directory at `path`. If `key_file` is missing, the first [`Self::save`] creates it.
     pub fn new(path: PathBuf, key_file: PathBuf) -> Directory {
         Directory {
             path,
@@ -54,10 +54,11 @@ impl Directory {
         }
     }
 
-    /// Reads all objects. A damaged file is left out, so that it holds up only the pods that need it.
+    /// Reads all objects. A damaged file is skipped, so that it blocks only the pods that need it.
     ///
     /// # Errors
-    /// There are files, and the key is missing or is not theirs.
+    ///
+    /// Fails if there are files and the key is missing or is not the key that they were encrypted with.
     pub fn load(&mut self) -> Result<Snapshot, DirectoryError> {
         let mut names = self.names()?;
         names.retain(|name| !name.ends_with(atomic_file::DRAFT));
@@ -73,11 +74,12 @@ impl Directory {
         Ok(self.written.clone())
     }
 
-    /// Makes the files equal to `objects`, durably. Only those that differ or are missing are written; all of them if the key
-    /// has changed.
+    /// Durably makes the files equal to `objects`. Only files that differ or are missing are written, or all of them if the key has
+    /// changed.
     ///
     /// # Errors
-    /// A file cannot be written. What is no longer needed has been removed even so, also on a full disk.
+    ///
+    /// Fails if a file cannot be written. Files that are no longer needed have been removed even then, also on a full disk.
     pub fn save(&mut self, objects: &Snapshot) -> Result<(), DirectoryError> {
         let present = self.names()?;
         let names: Vec<String> = objects.keys().map(|key| file_name(key)).collect();
@@ -182,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn only_differences_are_written_and_damage_costs_one_object() {
+    fn only_changed_objects_are_written_and_a_damaged_file_loses_one_object() {
         let root = tempfile::tempdir().unwrap();
         let file = |key| root.path().join("objects").join(file_name(key));
         assert_eq!(at(&root).load().unwrap(), objects(&[]));
@@ -199,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn another_key_reads_nothing_until_all_is_written_again() {
+    fn loading_with_another_key_fails_until_all_objects_are_written_again() {
         let root = tempfile::tempdir().unwrap();
         let (mut running, key) = (at(&root), root.path().join("key"));
         running.save(&objects(&["a"])).unwrap();

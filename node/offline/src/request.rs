@@ -1,9 +1,10 @@
-//! Says which stored object a request is about. Pure.
+//! Determines which stored object an API request is about. Pure.
 
 use http::{Method, Uri};
 use serde_json::Value;
 
-/// VolumeAttachments, CSIDrivers and ResourceClaims are left out on purpose: what they grant may belong to another node by now.
+/// The resources whose objects are stored. VolumeAttachments, CSIDrivers and ResourceClaims are left out on purpose, since what they grant
+/// may belong to another node by now.
 const RESOURCES: [&str; 5] = [
     "configmaps",
     "secrets",
@@ -13,7 +14,7 @@ const RESOURCES: [&str; 5] = [
 ];
 /// The resourceVersion of a list that was replayed.
 pub(crate) const REPLAYED: &str = "offline";
-/// Begins the keys of tokens, which have no path in the API.
+/// The prefix of the store keys of tokens, which have no path in the API.
 const TOKENS: &str = "tokens/";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use serde_json::Value;
 /// The JSON of each object by its key, which is its path in the API.
 pub type Snapshot = BTreeMap<String, Bytes>;
 
-/// Clones share their content.
+/// The stored objects in memory. Clones share their content.
 #[derive(Clone, Default)]
 pub struct Store(Arc<Mutex<State>>);
 
@@ -40,12 +40,12 @@ impl Store {
         }
     }
 
-    /// Adds the object unless there is one, which may be newer.
+    /// Adds the object unless the store already has one under this key, which may be newer.
     pub fn add(&self, key: &str, object: Value) {
         self.add_all(Snapshot::from([(key.to_owned(), compact(object))]));
     }
 
-    /// As [`Self::add`], for the objects of an earlier run.
+    /// Adds the objects of an earlier run, each as [`Self::add`] does.
     pub fn add_all(&self, objects: Snapshot) {
         let mut state = self.0.lock();
         for (key, text) in objects {
@@ -61,13 +61,13 @@ impl Store {
         state.objects.clone()
     }
 
-    /// Grows whenever an object is added or changed.
+    /// Returns a counter that increases whenever an object is added or changed.
     pub fn generation(&self) -> u64 {
         self.0.lock().generation
     }
 }
 
-/// Leaves out the fields that change without a meaning for the node, which would cost writes to its disk.
+/// Serializes an object without the fields whose changes are irrelevant to the node, since they would cause writes to its disk.
 fn compact(mut object: Value) -> Bytes {
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("managedFields");

@@ -1,8 +1,8 @@
-//! Admission of the pods that are bound to the node: the kubelet's checks in its order, with its reasons and words. Pure except for
+//! Admission of the pods that are bound to the node: the kubelet's checks in its order, with its reasons and messages. Pure except for
 //! `admitter`.
 //!
-//! The scheduler has made most of them before; a pod that names its node itself passes by the scheduler. What the node has taken it
-//! does not check again.
+//! The scheduler has already made most of these checks, but a pod that sets its own node bypasses the scheduler. A pod that the node has
+//! admitted is not checked again.
 //!
 //! Upstream: `pkg/kubelet/lifecycle`.
 
@@ -25,7 +25,7 @@ use node_runtime::cri::runtime_features::RuntimeFeatures;
 
 pub use admitter::Admitter;
 
-/// Why a pod is not run here.
+/// The reason why admission rejects a pod on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rejection {
     /// The reason in the pod's status, and the event's.
@@ -41,7 +41,7 @@ impl Rejection {
         }
     }
 
-    /// Whether the node's object is the reason, of which the agent may know an old state.
+    /// Returns whether the rejection is based on the Node object, of which the agent may have a stale copy.
     pub(crate) fn depends_on_node_object(&self) -> bool {
         [fit::AFFINITY, fit::TAINTS, pressure::REASON].contains(&self.reason.as_str())
     }
@@ -51,11 +51,11 @@ impl Rejection {
 pub struct AdmitAttributes<'a> {
     /// The node's object: labels, taints, conditions, and resources that others add to it.
     pub node: &'a Node,
-    /// What the machine itself gives to pods: thousandths of a CPU, else whole units.
+    /// The machine's own allocatable resources: millicores for CPU, whole units otherwise.
     pub allocatable: &'a BTreeMap<String, i64>,
-    /// What device plugins offer.
+    /// The capacity that device plugins advertise.
     pub devices: &'a Capacities,
-    /// The other pods that the node has taken, with what they were promised.
+    /// The other pods that the node has admitted, with their allocated resources.
     pub others: &'a [Arc<Pod>],
     pub runtime_features: &'a RuntimeFeatures,
     /// Whether the kernel has AppArmor.
@@ -74,7 +74,7 @@ const CHECKS: [Check; 6] = [
     platform::app_armor,
 ];
 
-/// Whether the node takes the pod; the first check that fails says why not. A critical pod may still have to preempt others.
+/// Runs the admission checks on a pod, and returns the rejection of the first that fails. A critical pod may still have to preempt others.
 pub(crate) fn admit(pod: &Pod, attributes: &AdmitAttributes<'_>) -> Result<(), Rejection> {
     CHECKS.iter().try_for_each(|check| check(pod, attributes))
 }

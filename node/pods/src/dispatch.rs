@@ -1,8 +1,8 @@
-//! Dispatches pods to their workers: one worker for each uid, started when the pod is bound here, has a manifest or is found in the
-//! runtime, ended when nothing of it is left.
+//! Dispatches pods to their workers. Each uid has one worker, which starts when the pod is bound here, has a manifest or is found in the
+//! runtime, and ends when nothing of the pod is left.
 //!
-//! It runs before any master has answered. Until the API's pods have been listed, those that have a checkpoint can be ended, but
-//! nothing of them is started unless the node is offline (`stored_source`), and nothing is cleaned up as an orphan.
+//! The dispatcher runs before any master has responded. Until the API's pods have been listed, pods with a checkpoint can be terminated,
+//! but none of their containers is started unless the node is offline (`stored_source`), and nothing is cleaned up as an orphan.
 //!
 //! Upstream: `pkg/kubelet/pod_workers.go`, `pkg/kubelet/pod/pod_manager.go`.
 
@@ -36,7 +36,7 @@ use crate::pod::{Desired, Progress, Wakers, Worker, checkpoint};
 
 pub(crate) use static_source::StaticPod;
 
-/// Wait before a pod gets another worker after one that panicked.
+/// The delay before a pod gets a new worker after its worker panicked.
 const PANIC_RESTART_DELAY: Duration = Duration::from_secs(10);
 
 /// The API's mirror pods of this node, by [`spec::full_name`].
@@ -49,7 +49,7 @@ struct Handle {
 }
 
 impl Handle {
-    /// The pod. A static one has no status but its worker's.
+    /// Returns the worker's pod. A static pod gets its worker's status, since it has no other.
     fn pod(&self) -> Arc<Pod> {
         let pod = self.desired.borrow().pod.clone();
         if spec::is_static(&pod) {
@@ -83,15 +83,15 @@ pub struct Pods {
     handles: Arc<Mutex<BTreeMap<String, Handle>>>,
     tasks: TaskTracker,
     stop: CancellationToken,
-    /// Grows whenever something in the runtime changed.
+    /// A counter that increases whenever something changes in the runtime.
     changes: watch::Sender<u64>,
     /// Whether the API's pods have been listed once.
     synced: watch::Sender<bool>,
-    /// Held from a pod's admission until it counts among the others.
+    /// The lock that is held from a pod's admission until the pod is counted among the node's pods.
     admission: tokio::sync::Mutex<()>,
     /// Deleted pods that a restore has brought back, by uid. Each starts again once its worker has ended.
     returned: Mutex<BTreeMap<String, Pod>>,
-    /// Held while a full list of pods is applied, from the API or from the stored objects.
+    /// The lock that is held while a full list of pods is applied, from the API or from the stored objects.
     listing: tokio::sync::Mutex<()>,
     mirrors: watch::Sender<Mirrors>,
     /// Signals that the worker of a static pod has begun or ended.
@@ -135,13 +135,13 @@ impl Pods {
         self.changes.send_modify(|count| *count += 1);
     }
 
-    /// Changes whenever something in the runtime changed.
+    /// Returns a receiver that is notified whenever something changes in the runtime.
     pub fn runtime_changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
-    /// Stops a pod for a shutdown within `grace_period`, without ending it: it runs again after the reboot, or after [`Self::resume`].
-    /// The future resolves when its containers have stopped and its volumes are unmounted.
+    /// Stops a pod for a shutdown within `grace_period`, without giving it a final phase: it runs again after the reboot, or after
+    /// [`Self::resume`]. The future resolves when its containers have stopped and its volumes are unmounted.
     pub(crate) fn suspend(
         &self,
         uid: &str,
@@ -175,7 +175,7 @@ impl Pods {
         handles.get(uid).map(|h| h.wakers.progress.subscribe())
     }
 
-    /// Has every worker look at its tokens and timers again when the clock steps. Never returns.
+    /// Makes every worker re-check its tokens and timers when the wall clock jumps. Never returns.
     pub async fn watch_clock_steps(self: Arc<Self>) {
         let mut steps = ClockSteps::new();
         loop {
@@ -186,7 +186,7 @@ impl Pods {
         }
     }
 
-    /// Whether the node has yet to decide about the pod. What it has taken has a directory, also after a restart of the agent.
+    /// Returns whether the pod still needs admission on this node. An admitted pod has a directory, which survives a restart of the agent.
     fn is_new(&self, pod: &Pod) -> bool {
         let uid = spec::uid(pod);
         !spec::has_ended(pod)
@@ -305,7 +305,7 @@ impl PodSet for Pods {
     }
 }
 
-/// Resolves when the value is as wanted, or nobody is left to change it.
+/// Resolves when the watched value satisfies `is_reached`, or its sender is gone.
 async fn reaches<T>(value: Option<watch::Receiver<T>>, is_reached: fn(&T) -> bool) {
     if let Some(mut value) = value {
         let _ = value.wait_for(is_reached).await;
@@ -318,7 +318,7 @@ fn span(pod: &Pod) -> tracing::Span {
     tracing::error_span!(parent: None, "pod", %namespace, %name, %uid)
 }
 
-/// A pod's worker, and another one after it should it panic: a pod that nobody looks after would never end.
+/// Runs a pod's worker, and starts another if it panics, since a pod without a worker would never terminate.
 async fn work(
     deps: Arc<Dependencies>,
     desired: watch::Receiver<Desired>,

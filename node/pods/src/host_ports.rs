@@ -19,7 +19,7 @@ pub struct HostPorts {
 }
 
 impl HostPorts {
-    /// None yet, and a receiver that watches them.
+    /// Returns an empty set of host ports, and a receiver that watches it.
     pub fn new() -> (HostPorts, watch::Receiver<Vec<HostPort>>) {
         let (sender, receiver) = watch::channel(Vec::new());
         (
@@ -32,7 +32,7 @@ impl HostPorts {
         )
     }
 
-    /// Sets the ports of a pod; without an address it has none.
+    /// Sets the host ports of a pod. A pod without an address has none.
     pub fn set(&self, pod: &Pod, sandbox: Option<&Sandbox>) {
         let ips = sandbox
             .filter(|s| s.ready && !s.host_network)
@@ -56,7 +56,7 @@ impl HostPorts {
         }
     }
 
-    /// Returns once such a pod has declared this port.
+    /// Returns once a pod with `hostNetwork` has declared this port.
     pub async fn declared_on_host(&self, port: u16) {
         let mut declared = self.on_host.subscribe();
         let _ = declared
@@ -64,12 +64,12 @@ impl HostPorts {
             .await;
     }
 
-    /// The pod is gone.
+    /// Removes the host ports of a pod that is gone.
     pub fn remove(&self, uid: &str) {
         self.replace(uid, Vec::new());
     }
 
-    /// Sets the ports of the node's own service of that name.
+    /// Sets the host ports of the node's built-in service `name`.
     pub fn set_for_service(&self, name: &str, ports: Vec<HostPort>) {
         self.replace(name, ports);
     }

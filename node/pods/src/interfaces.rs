@@ -1,4 +1,4 @@
-//! All that the pod workers know of the rest of the node.
+//! The interfaces through which the pod workers reach the rest of the node.
 
 mod launcher;
 
@@ -27,7 +27,7 @@ use tonic::Status;
 use crate::observed::Sandbox;
 pub use launcher::{Isolation, Launch, Launcher, Pulled, SandboxError, StartError};
 
-/// What the pod workers need from the rest of the agent.
+/// The parts of the agent that the pod workers depend on.
 pub struct Dependencies {
     pub runtime: Arc<dyn Runtime>,
     pub volumes: Arc<dyn Volumes>,
@@ -40,11 +40,11 @@ pub struct Dependencies {
     pub allocations: Arc<Allocations>,
     pub terminations: Records,
     pub facts: NodeFacts,
-    /// None unless self-fencing is configured.
+    /// The last contact with the masters, for self-fencing; `None` if self-fencing is not configured.
     pub self_fence: Option<Contact>,
 }
 
-/// What of the node goes into a pod's status.
+/// The properties of the node that appear in a pod's status.
 #[derive(Debug, Clone)]
 pub struct NodeFacts {
     /// The node's own addresses.
@@ -57,7 +57,7 @@ pub struct NodeFacts {
 pub trait Clock: Send + Sync {
     fn now(&self) -> Timestamp;
 
-    /// Zero for a time that has passed.
+    /// Returns the duration until `time`, or zero if it has passed.
     fn until(&self, time: Timestamp) -> Duration {
         time.duration_since(self.now())
             .try_into()
@@ -68,15 +68,15 @@ pub trait Clock: Send + Sync {
 /// An event of the runtime: the id of what ended, if the event says so.
 pub type Trigger = Option<String>;
 
-/// The calls of CRI that pods need. Stopping or removing what does not exist succeeds. A call that creates or starts something
-/// must be awaited to its end: if it is cancelled, the runtime may leave a shim, a mount or a cgroup that it does not list.
+/// The CRI calls that pods need. Stopping or removing something that does not exist succeeds. A call that creates or starts something must
+/// be awaited to completion: if it is cancelled, the runtime may leave a shim, a mount or a cgroup that it does not list.
 #[async_trait]
 pub trait Runtime: Send + Sync {
-    /// Whether what the runtime does not list is really gone.
+    /// Returns whether the runtime's lists are complete, so that a container or sandbox that it does not list is really gone.
     fn lists_are_complete(&self) -> bool;
     /// Waits, for a limited time, until the runtime can create sandboxes and containers.
     async fn ready(&self) -> Result<(), Status>;
-    /// The stream ends when the connection does.
+    /// Returns the stream of runtime events, which ends when the connection does.
     fn events(&self) -> BoxStream<'static, Vec<Trigger>>;
     async fn list_sandboxes(&self, labels: &[(&str, &str)])
     -> Result<Vec<cri::PodSandbox>, Status>;
@@ -129,7 +129,7 @@ pub trait Volumes: Send + Sync {
     async fn unmount(&self, uid: &str) -> Result<(), OperationError>;
     /// Unmounts everything, and removes the pod's directory.
     async fn tear_down(&self, uid: &str) -> Result<(), OperationError>;
-    /// Resolves when no volume is staged that no pod uses.
+    /// Resolves when every staged volume that no pod uses has been unstaged.
     async fn unstaged(&self);
 }
 
@@ -141,7 +141,7 @@ pub trait Api: Send + Sync {
     async fn get_node(&self) -> kube::Result<Node>;
     /// Applies a strategic merge patch to the status, and returns the result; none if the pod with this uid is gone.
     async fn patch_status(&self, pod: &Pod, patch: Value) -> kube::Result<Option<PodStatus>>;
-    /// Removes the object at once. A pod that is gone is no error.
+    /// Deletes the pod object immediately. It is not an error if the pod is already gone.
     async fn delete_pod(&self, pod: &Pod) -> kube::Result<()>;
 }
 
@@ -151,7 +151,7 @@ pub trait Resources: Send + Sync {
     async fn create_cgroup(&self, pod: &Pod) -> Result<(), CgroupError>;
     async fn limit_cgroup(&self, pod: &Pod, limits: PodResources);
     async fn remove_cgroup(&self, uid: &str);
-    /// In bytes.
+    /// Returns the pod's current memory usage in bytes.
     fn memory_usage(&self, pod: &Pod) -> Option<i64>;
     async fn prepare_devices(&self, pod: &Pod) -> Result<(), DeviceError>;
     async fn release_devices(&self, uid: &str) -> Result<(), DeviceError>;

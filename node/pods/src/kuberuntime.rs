@@ -1,5 +1,5 @@
-//! Between a pod's spec and the container runtime: sandboxes and containers in CRI's terms, with their environment and
-//! mounts. When to create or kill anything is decided in `pod`.
+//! Translates a pod's spec for the container runtime: sandboxes and containers in CRI's terms, with their environment and mounts. When to
+//! create or kill anything is decided in `pod`.
 //!
 //! Upstream: `pkg/kubelet/kuberuntime`.
 

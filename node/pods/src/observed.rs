@@ -1,6 +1,6 @@
-//! What is known of a pod besides its spec: the runtime's sandboxes and containers, probe results, backoff.
+//! The observed state of a pod: the runtime's sandboxes and containers, probe results and backoff.
 //!
-//! It is the second input of `decide` and `status`. It must not know how any of it was found out.
+//! It is the second input of `decide` and `status`, besides the spec. It must not know how any of it was obtained.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use node_core::waiting::Waiting;
 use node_resources::allocation::Resources;
 use serde::{Deserialize, Serialize};
 
-/// On containers, in the runtime: the number of restarts of all containers before this one was created.
+/// The key under which a container in the runtime records how often all of the pod's containers had been restarted before it was created.
 pub(crate) const POD_RESTARTS: &str = "io.xebec.container.podRestarts";
 
 /// A container's state in the runtime.
@@ -119,7 +119,7 @@ impl Container {
     }
 }
 
-/// What probes have found out about one running container.
+/// The probe results of one running container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ProbeResults {
     /// The startup probe: None until it has decided.
@@ -130,55 +130,55 @@ pub struct ProbeResults {
     pub readiness: Option<bool>,
 }
 
-/// How far a change of the pod's resources has come (KEP-1287).
+/// The progress of a change of the pod's resources (KEP-1287).
 #[derive(Debug, Clone, Default)]
 pub struct Resize {
     /// The resources last sent to the runtime.
     pub(crate) actuated: Resources,
     /// The containers whose last update the runtime has not confirmed.
     pub(crate) unconfirmed: BTreeSet<String>,
-    /// Why the spec's resources are not the pod's: `Deferred` or `Infeasible`.
+    /// The reason why the spec's resources are not allocated to the pod: `Deferred` or `Infeasible`.
     pub pending: Option<Waiting>,
     /// Generation of the spec whose resources are being set.
     pub(crate) in_progress: Option<i64>,
-    /// Why they could not be set at the last try.
+    /// The error of the last attempt to apply the resources.
     pub error: Option<String>,
 }
 
-/// What the worker has begun with containers and the runtime does not record, by container id.
+/// The operations on containers that the worker has begun and that the runtime does not record, by container id.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Intents {
-    /// Killed for a change in their spec: they restart at once, whatever the restart policy.
+    /// The containers that were killed because their spec changed. They restart at once, regardless of the restart policy.
     pub(crate) replaced: BTreeSet<String>,
-    /// Killed for a failed probe, a dead sandbox or a shutdown: they restart whatever their exit code.
+    /// The containers that were killed for a failed probe, a dead sandbox or a shutdown. They restart regardless of their exit code.
     pub(crate) interrupted: BTreeSet<String>,
-    /// Their postStart hook has not succeeded yet.
+    /// The containers whose postStart hook has not succeeded yet.
     pub(crate) post_start: BTreeSet<String>,
 }
 
 /// All that is known of a pod besides its spec.
 #[derive(Debug, Clone, Default)]
 pub struct Observed {
-    /// Newest first.
+    /// The pod's sandboxes, newest first.
     pub sandboxes: Vec<Sandbox>,
-    /// Newest first.
+    /// The pod's containers, newest first.
     pub containers: Vec<Container>,
-    /// By container id.
+    /// The probe results, keyed by container id.
     pub probes: BTreeMap<String, ProbeResults>,
     /// Backoff of crashed containers, by container name.
     pub backoff: BTreeMap<String, Backoff>,
-    /// Why the last start of a container did not come to pass, by container name.
+    /// The reason why the last start of each container failed, keyed by container name.
     pub waiting: BTreeMap<String, Waiting>,
     pub resize: Resize,
     pub(crate) intents: Intents,
     /// How often all containers were restarted together, a restart that is under way included.
     pub(crate) pod_restarts: u32,
-    /// Ids of sandboxes that this worker has stopped. One that died by itself still has its address.
+    /// The ids of the sandboxes that this worker has stopped. A sandbox that died by itself still has its address.
     pub stopped: BTreeSet<String>,
-    /// Whether its runtime makes read-only what is mounted below a read-only volume.
+    /// Whether the pod's runtime supports recursive read-only mounts.
     pub recursive_read_only: bool,
-    /// A driver has yet to unprepare its claims: it has no final phase before.
+    /// Whether a DRA driver has yet to unprepare the pod's claims. The pod gets no final phase until then.
     pub(crate) holds_devices: bool,
     /// The pod is terminating for good (deadline, deletion); nothing is started any more.
     pub(crate) terminating: bool,
@@ -196,7 +196,7 @@ impl Observed {
         container.state == State::Running && self.intents.post_start.contains(&container.id)
     }
 
-    /// Whether the container ended only to be replaced.
+    /// Returns whether the container was stopped in order to be replaced, after a change of its spec or a restart of all containers.
     pub(crate) fn is_replaced(&self, container: &Container) -> bool {
         self.intents.replaced.contains(&container.id) || self.is_before_restart(container)
     }
@@ -226,7 +226,7 @@ impl Observed {
         self.sandboxes.first().filter(|s| s.ready)
     }
 
-    /// Containers that may hold a process.
+    /// Returns the containers that may have a process: those that are running or in an unknown state.
     pub fn running(&self) -> impl Iterator<Item = &Container> {
         self.containers
             .iter()

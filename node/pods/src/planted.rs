@@ -1,4 +1,4 @@
-//! Faults of earlier releases, which the simulation switches on to show that it finds them. Only test builds contain them.
+//! Bugs of earlier releases, which the simulation switches on to prove that it detects them. Only test builds contain them.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
@@ -14,7 +14,7 @@ pub(crate) enum Fault {
     ProbesInLockstep,
     /// A pod starts while a deleted one with its name or claim still runs.
     IgnoredPredecessor,
-    /// A deletion starts the preStop hook of a container that is being killed again.
+    /// A deletion runs the preStop hook a second time for a container that is already being killed.
     RepeatedPreStop,
     /// A pod counts as stopped while the runtime still lists its sandbox as ready.
     TrustedSandboxStop,

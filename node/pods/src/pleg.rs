@@ -1,8 +1,8 @@
 //! The pod lifecycle event generator: wakes a pod's worker when the pod changes in the runtime.
 //!
-//! containerd's own event service reports every exit. CRI's event stream (KEP-3386) is used for other runtimes only: containerd 1.7
-//! hands each event to one reader, which may be that of an agent that has ended. A runtime with neither is listed every second. A
-//! slow listing goes on in any case, for what no event reports.
+//! containerd's own event service reports every exit. CRI's event stream (KEP-3386) is used for other runtimes only: containerd 1.7 hands
+//! each event to one reader, which may be that of an agent that has ended. A runtime with neither is listed every second. A slow periodic
+//! relist always runs, for changes that no event reports.
 //!
 //! Upstream: `pkg/kubelet/pleg`.
 
@@ -21,17 +21,17 @@ use tokio_util::sync::CancellationToken;
 use crate::dispatch::Pods;
 use crate::interfaces::{Runtime, Trigger};
 
-/// How often it is listed beside events.
+/// The interval of the periodic relist, which runs in addition to events.
 const SAFETY_PERIOD: Duration = Duration::from_secs(5);
-/// After an event: CRI's own view may follow a moment later than the event does.
+/// The delays of the relists after an event, since CRI's own state may lag behind the event.
 const RELIST_DELAYS: [Duration; 3] = [
     Duration::from_millis(20),
     Duration::from_millis(200),
     Duration::from_secs(1),
 ];
-/// After so long without a listing the node is not ready, as with the kubelet.
+/// The time without a successful relist after which the node is not ready, as with the kubelet.
 const RELIST_THRESHOLD: Duration = Duration::from_secs(180);
-/// Wait before a broken stream is opened again.
+/// The delay before a broken event stream is opened again.
 const REOPEN: Duration = Duration::from_secs(1);
 
 /// The result of a relist.
@@ -41,7 +41,7 @@ struct Relist {
     alive: HashSet<String>,
 }
 
-/// Ids and states of all that is of one pod.
+/// The ids and states of all sandboxes and containers of one pod.
 type Signature = Vec<(String, i32)>;
 
 /// Watches the runtime until `stop`.
@@ -61,7 +61,8 @@ pub async fn run((pods, health): (Arc<Pods>, Health), stop: CancellationToken) {
     }
 }
 
-/// A runtime may answer for its version and status, and yet hang when it is asked for its containers. No pod starts then.
+/// Fails the PLEG health check when no relist has succeeded for too long. A runtime may answer version and status calls, and yet hang when
+/// it lists containers; no pod starts then.
 async fn report(listed: &Notify, health: &Health) {
     let check = health.check(
         "runtime-pleg",
@@ -81,7 +82,7 @@ struct Pleg {
     runtime: Arc<dyn Runtime>,
     pods: Arc<Pods>,
     seen: BTreeMap<String, Signature>,
-    /// Notified of each listing that succeeds.
+    /// The signal that is notified after each successful relist.
     listed: Arc<Notify>,
 }
 
@@ -107,7 +108,7 @@ impl Pleg {
         }
     }
 
-    /// Lists until the listing shows what the events reported.
+    /// Relists until the result reflects what the events reported.
     async fn relist_until_reflected(&mut self, triggers: &[Trigger]) {
         let mut unknown: Vec<&String> = triggers.iter().flatten().collect();
         unknown.retain(|id| !self.has_seen(id));
@@ -129,7 +130,7 @@ impl Pleg {
         self.seen.values().flatten().any(|(seen, _)| seen == id)
     }
 
-    /// The slow listing. It also finds pods of which the runtime has nothing, and what it has of pods that are gone.
+    /// Runs the periodic relist. It also finds pods of which the runtime has nothing, and leftovers in the runtime of pods that are gone.
     async fn compare(&mut self) {
         if self.list().await.is_none() {
             return;
@@ -145,7 +146,8 @@ impl Pleg {
         }
     }
 
-    /// A creation that was cancelled may still have succeeded, and a removal may have failed.
+    /// Cleans up the runtime's leftovers of a pod that is gone. A cancelled creation may still have succeeded, and a removal may have
+    /// failed.
     async fn clean_up_orphan(&self, uid: &str) {
         let selector = [(labels::POD_UID, uid)];
         let sandboxes = self.runtime.list_sandboxes(&selector).await;
@@ -159,7 +161,7 @@ impl Pleg {
         }
     }
 
-    /// Lists everything once and wakes those that changed.
+    /// Lists all sandboxes and containers once, and wakes the workers of the pods that changed.
     async fn list(&mut self) -> Option<Relist> {
         let begun = Instant::now();
         let mut now: BTreeMap<String, Signature> = BTreeMap::new();
@@ -214,8 +216,8 @@ impl Pleg {
     }
 }
 
-/// Whether the listing shows what the events reported. Another change in it does not: a pod that is new to the listing would hide that
-/// its container has ended since.
+/// Returns whether a relist reflects what the events reported. For an event with an id, an unrelated change is not enough: a pod that is
+/// new to the relist would hide that its container has exited since.
 fn reflects(triggers: &[Trigger], listed: &Relist) -> bool {
     triggers.iter().all(|reason| match reason {
         Some(id) => !listed.alive.contains(id),
@@ -228,7 +230,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_check_fails_after_three_minutes_without_a_listing() {
+    async fn pleg_check_fails_after_three_minutes_without_a_relist() {
         let (listed, health) = (Notify::new(), Health::default());
         let scenario = async {
             for (lists, seconds, problems) in [(false, 179, 0), (false, 2, 1), (true, 1, 0)] {
@@ -246,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_is_answered_when_the_listing_shows_it() {
+    fn exit_event_counts_as_reflected_only_when_the_relist_shows_the_exit() {
         let check = |triggers: &[Trigger], changed, alive: &[&str], expect| {
             let alive = alive.iter().map(ToString::to_string).collect();
             let listed = Relist { changed, alive };

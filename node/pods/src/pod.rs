@@ -1,6 +1,6 @@
-//! One pod on this node: what is seen of it, what to do next, and the task that does it.
+//! One pod on this node: its observed state, the next actions, and the task that performs them.
 //!
-//! `decide` and `status` are pure; `worker`, `effects` and `terminate` touch the world. Nothing here knows how pods reach the node.
+//! `decide` and `status` are pure; `worker`, `effects` and `terminate` have side effects. Nothing here knows how pods reach the node.
 //!
 //! Upstream: `pkg/kubelet/pod_workers.go`, `pkg/kubelet/kuberuntime`.
 

@@ -32,13 +32,13 @@ use count::Counter;
 
 pub use count::{BUCKETS, Durations, ProbeCounts, probe_counts};
 
-/// How often a check is tried that cannot be made.
+/// The number of attempts for a probe that cannot be executed.
 const TRIES: usize = 3;
-/// A container of up to this age that is not ready is probed again soon, as the kubelet does with each status update.
+/// The age up to which a container that is not ready is probed again quickly, as the kubelet does with each status update.
 const QUICK_RETRY_AGE: Duration = Duration::from_secs(2);
 const QUICK_RETRY: Duration = Duration::from_secs(1);
 
-/// Which of a container's probes.
+/// The type of a container's probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Startup,
@@ -82,13 +82,13 @@ pub struct Probes {
     results: Results,
     /// Tasks of each probed container.
     running: BTreeMap<String, Running>,
-    /// The containers that run at the first sync were started by an earlier run of the agent.
+    /// Whether the first sync has happened. The containers that run at the first sync were started by an earlier run of the agent.
     has_synced: bool,
 }
 
-/// Dropping a guard ends its tasks.
+/// The probe tasks of one container. Dropping a guard ends its tasks.
 struct Running {
-    /// What may end the container: startup and liveness.
+    /// The guard of the startup and liveness probes, which can get the container killed.
     liveness_and_startup: Option<DropGuard>,
     _readiness: DropGuard,
 }
@@ -109,12 +109,12 @@ impl Probes {
         self.changed.notified().await;
     }
 
-    /// What is known now.
+    /// Returns the current probe results.
     pub fn results(&self) -> BTreeMap<String, ProbeResults> {
         self.results.lock().clone()
     }
 
-    /// Probes exactly the containers that run.
+    /// Starts and stops probe tasks so that exactly the running containers are probed.
     pub fn sync(&mut self, pod: &Arc<Pod>, observed: &Observed, status: &PodStatus, pod_ip: &str) {
         let alive: Vec<&observed::Container> = observed
             .containers
@@ -145,7 +145,8 @@ impl Probes {
         self.has_synced = true;
     }
 
-    /// The containers are being stopped: no probe shall end them, but others must know for how long they can be asked.
+    /// Stops the liveness and startup probes of containers that are being stopped. Readiness probes continue, so that clients know how long
+    /// the containers still serve.
     pub(crate) fn stop_liveness_and_startup(&mut self) {
         for running in self.running.values_mut() {
             running.liveness_and_startup = None;
@@ -218,7 +219,8 @@ impl Probes {
     }
 }
 
-/// A startup probe that has succeeded does not run again after a restart of the agent.
+/// Returns whether the pod's status shows the container as started. A startup probe that has succeeded does not run again after a restart
+/// of the agent.
 fn has_started(status: &PodStatus, id: &str) -> bool {
     let lists = [&status.init_container_statuses, &status.container_statuses];
     let mut started = lists
@@ -391,7 +393,7 @@ impl Task {
     }
 }
 
-/// Equal results in a row.
+/// A run of consecutive equal probe results.
 #[derive(Default)]
 struct Streak {
     last: Option<bool>,

@@ -23,11 +23,11 @@ use world::World;
 const DEFAULT_SEEDS: Range<u64> = 0..400;
 
 thread_local! {
-    /// Workers survive their panics, so a hook counts them.
+    /// The number of panics. Workers survive their panics, so a panic hook counts them.
     static PANICS: Cell<usize> = const { Cell::new(0) };
 }
 
-/// The first violation, and the trace up to it.
+/// Runs the simulation with one seed. Returns the first violation of an invariant, and the trace up to it.
 fn run(seed: u64) -> (Option<String>, String) {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -78,9 +78,9 @@ fn the_invariants_hold() {
     assert!(failures.is_empty(), "violated:\n{}", failures.join("\n"));
 }
 
-/// A restart count that went back, logs that stayed, and a Job that a cancelled shutdown completed.
+/// These seeds once found a restart count that went back, logs that were not removed, and a Job that a cancelled shutdown completed.
 #[test]
-fn seeds_that_have_failed_pass() {
+fn previously_failing_seeds_pass() {
     for seed in [559, 1822, 1999, 2258, 3894, 4986] {
         assert_eq!(run(seed).0, None, "seed {seed}");
     }

@@ -22,21 +22,22 @@ use tokio::sync::Mutex;
 use crate::dispatch::Pods;
 use manifests::Manifests;
 
-/// For what inotify does not report, such as the target of a link; the kubelet's `fileCheckFrequency`.
+/// The interval of the periodic scan of the manifests, for changes that inotify does not report, such as to the target of a link. It equals
+/// the kubelet's `fileCheckFrequency`.
 const CHECK_PERIOD: Duration = Duration::from_secs(20);
-/// Editors save in several steps, and some first move the file away.
+/// The delay between a change of the manifests and their scan. Editors save in several steps, and some first move the file away.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
 
 struct StaticPods {
     pods: Arc<Pods>,
-    /// A folder or a single file. None: static pods are turned off.
+    /// The folder of manifests, or a single manifest file. `None` if static pods are turned off.
     path: Option<PathBuf>,
     manifests: Mutex<Manifests>,
     check: Check,
 }
 
-/// Starts the pods of the manifests, and the tasks that follow the folder and keep the mirror pods. Those of `saved`, the static pods
-/// of an earlier run, that have no manifest any more are ended.
+/// Starts the pods of the manifests, and the tasks that watch the folder and maintain the mirror pods. `saved` are the static pods of an
+/// earlier run; those that no longer have a manifest are terminated.
 pub async fn start(
     tasks: &Tasks,
     config: &AgentConfig,

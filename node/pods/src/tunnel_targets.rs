@@ -1,5 +1,5 @@
-//! Where this node's pods are reached, as the runtime says. A tunnel leads there, to the agent's own port, and nowhere else:
-//! what the API says of a pod's address is not believed, since others than this node may write it.
+//! The addresses of this node's pods, according to the runtime. A tunnel may connect only to these and to the agent's own port. The pod
+//! addresses in the API are not trusted, since others than this node may write them.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -11,19 +11,19 @@ use parking_lot::Mutex;
 
 use crate::observed::Sandbox;
 
-/// Of one pod: an address of its own, or ports on the node's.
+/// A permitted tunnel destination of one pod: its own address, or a port on the node's address.
 #[derive(Debug, PartialEq, Eq)]
 enum Target {
     Own(IpAddr),
     HostPort(u16),
 }
 
-/// Of all pods, by uid.
+/// The permitted tunnel destinations of all pods, keyed by uid.
 #[derive(Default)]
 pub struct TunnelTargets(Mutex<HashMap<String, Vec<Target>>>);
 
 impl TunnelTargets {
-    /// Sets those of a pod; without a ready sandbox it has none.
+    /// Sets the tunnel destinations of a pod. Without a ready sandbox it has none.
     pub fn set(&self, pod: &Pod, sandbox: Option<&Sandbox>) {
         let targets: Vec<Target> = match sandbox.filter(|sandbox| sandbox.ready) {
             None => Vec::new(),
@@ -41,12 +41,12 @@ impl TunnelTargets {
         }
     }
 
-    /// The pod is gone.
+    /// Removes the tunnel destinations of a pod that is gone.
     pub fn remove(&self, uid: &str) {
         self.0.lock().remove(uid);
     }
 
-    /// Whether a master may be connected with the address.
+    /// Returns whether a master may open a tunnel to this address.
     pub fn allows(&self, address: SocketAddr, config: &AgentConfig) -> bool {
         let on_node = config.node_ips.contains(&address.ip());
         if on_node && address.port() == config.kubelet_port {
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_runs_here_is_reached() {
+    fn tunnel_reaches_only_pods_that_run_on_this_node() {
         let pem = || Pem::Inline(String::new());
         let identity = || Identity {
             cert: pem(),

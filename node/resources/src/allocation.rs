@@ -1,7 +1,7 @@
-//! The resources allocated to each pod of the node: the resources of its containers, kept over a restart of the agent (KEP-1287).
+//! The resources that are allocated to each pod's containers on the node, kept across a restart of the agent (KEP-1287).
 //!
-//! A change in a pod's spec holds once it fits beside all other pods; until then it waits here, and is looked at again whenever
-//! another pod gives something back. It must not know how resources are set.
+//! A change in a pod's spec is allocated once it fits beside all other pods. Until then it waits here, and is retried whenever another pod
+//! releases resources. This module must not know how resources are applied.
 //!
 //! Upstream: `pkg/kubelet/allocation`.
 
@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 
 use crate::cpu_manager::CpuManager;
 
-/// Beside a pod's volumes, gone with them.
+/// The file that stores a pod's allocation. It is beside the pod's volumes, and is removed with them.
 const FILE_NAME: &str = "resources.json";
 
 /// The key of pod-level resources (KEP-2837) among those of containers.
@@ -31,7 +31,8 @@ pub const POD_LEVEL: &str = "/pod";
 /// Resources by container, and under [`POD_LEVEL`] the pod's own.
 pub type Resources = BTreeMap<String, ResourceRequirements>;
 
-/// During a resize: the key of the pod-level resources that a container has taken its limits from, where [`POD_LEVEL`] has others.
+/// Returns the key under which, during a resize, the pod-level resources are stored from which a container took its limits, if they differ
+/// from those under [`POD_LEVEL`].
 pub fn inherited_key(container: &str) -> String {
     format!("{container}{POD_LEVEL}")
 }
@@ -39,7 +40,7 @@ pub fn inherited_key(container: &str) -> String {
 /// One pod's resources.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Allocation {
-    /// What the containers were promised.
+    /// The resources that are allocated to the containers.
     pub allocated: Resources,
     /// The resources last sent to the runtime.
     pub actuated: Resources,
@@ -55,7 +56,7 @@ struct Entry {
     pod: Arc<Pod>,
     allocation: Allocation,
     pending: Option<Waiting>,
-    /// Counts up: who waits longest has the smallest.
+    /// The sequence number of the pod's pending request; the pod that has waited longest has the smallest.
     since: u64,
     worker: Arc<Notify>,
 }
@@ -63,12 +64,12 @@ struct Entry {
 #[derive(Default)]
 struct State {
     pods: BTreeMap<String, Entry>,
-    /// All pods that are bound here have been seen: only now is it known what is free.
+    /// Whether all pods that are bound to the node have been seen. Only then are the free resources known.
     complete: bool,
     sequence: u64,
 }
 
-/// The promises of all pods of the node.
+/// The resource allocations of all pods of the node.
 pub struct Allocations {
     pods_dir: PathBuf,
     capacity: Amount,
@@ -78,7 +79,7 @@ pub struct Allocations {
 }
 
 impl Allocations {
-    /// Promises kept below `pods_dir`, of a node that has `capacity` to give.
+    /// Creates the allocations of a node with `capacity` to allocate. They are stored below `pods_dir`.
     pub fn new(pods_dir: PathBuf, capacity: Amount, cpu_manager: CpuManager) -> Allocations {
         Allocations {
             pods_dir,
@@ -89,12 +90,12 @@ impl Allocations {
         }
     }
 
-    /// The same on a node whose pods may swap.
+    /// Sets the swap that the node's pods may use.
     pub fn with_swap(self, swap: node_core::requirements::Swap) -> Allocations {
         Allocations { swap, ..self }
     }
 
-    /// Takes in a pod: with what it had before the agent's restart, else with what it asks for.
+    /// Adds a pod, with the allocation that it had before the agent's restart, or else with the resources that it requests.
     pub fn add(&self, pod: &Arc<Pod>, worker: &Arc<Notify>) {
         let uid = spec::uid(pod);
         let directory = self.pods_dir.join(uid);
@@ -125,7 +126,7 @@ impl Allocations {
         self.state.lock().pods.insert(uid.into(), entry);
     }
 
-    /// All pods of the node have been taken in.
+    /// Records that all pods of the node have been added.
     pub fn complete(&self) {
         let mut state = self.state.lock();
         state.complete = true;
@@ -133,14 +134,15 @@ impl Allocations {
         self.retry(&mut state);
     }
 
-    /// The pod with what it was promised.
+    /// Returns the pod with its allocated resources in its spec.
     pub fn allocated(&self, pod: &Arc<Pod>) -> Arc<Pod> {
         let state = self.state.lock();
         let entry = state.pods.get(spec::uid(pod));
         entry.map_or_else(|| pod.clone(), |e| with(pod, &e.allocation.allocated))
     }
 
-    /// Gives the pod what it asks for now, if that fits; returns what it has, and why that is not all.
+    /// Allocates the resources that the pod requests now, if they fit. Returns its allocation, and the reason if the request is still
+    /// pending.
     pub fn allocate(&self, pod: &Arc<Pod>) -> (Allocation, Option<Waiting>) {
         let uid = spec::uid(pod);
         let mut state = self.state.lock();
@@ -179,7 +181,7 @@ impl Allocations {
         }
     }
 
-    /// What the Burstable pods ask for together.
+    /// Returns the total CPU request of the Burstable pods, in millicores.
     pub(crate) fn burstable_cpu_millis(&self) -> i64 {
         let state = self.state.lock();
         let burstable = |e: &&Entry| requirements::qos_class(&e.pod) == QosClass::Burstable;
@@ -187,14 +189,14 @@ impl Allocations {
         burstable_requests.fold(0i64, |sum, one| sum.saturating_add(one.cpu))
     }
 
-    /// All pods that have something, with what they were promised.
+    /// Returns all pods that have an allocation, each with its allocated resources.
     pub fn pods(&self) -> Vec<Arc<Pod>> {
         let state = self.state.lock();
         let promised = |e: &Entry| with(&e.pod, &e.allocation.allocated);
         state.pods.values().map(promised).collect()
     }
 
-    /// The pod has ended: others may have what it had.
+    /// Releases the allocation of a pod that has ended, so that other pods may get it.
     pub fn remove(&self, uid: &str) {
         let mut state = self.state.lock();
         self.cpu_manager.remove(uid);
@@ -203,7 +205,7 @@ impl Allocations {
         }
     }
 
-    /// Looks again at all that wait: first who asks for no more than before, then by priority, class and time.
+    /// Retries all pending resizes: first those that request no more than before, then by priority, QoS class and waiting time.
     fn retry(&self, state: &mut State) {
         let waiting = state.pods.iter().filter(|(_, e)| e.pending.is_some());
         let mut order: Vec<_> = waiting
@@ -225,7 +227,7 @@ impl Allocations {
         }
     }
 
-    /// Compares one pod's spec with what is free.
+    /// Decides one pod's resize by comparing its spec with the free resources.
     fn decide(&self, state: &mut State, uid: &str) {
         let Some(entry) = state.pods.get_mut(uid) else {
             return;
@@ -303,7 +305,7 @@ fn waiting(reason: &str, message: String) -> Waiting {
     }
 }
 
-/// Whether a pod may have more than it had. Less is always possible. Pure.
+/// Checks whether a pod may grow from the resources that it `had` to the `desired` ones. A decrease always fits. Pure.
 fn fits(capacity: Amount, used: Amount, had: Amount, desired: Amount) -> Result<(), Waiting> {
     let rows = [
         ("cpu", capacity.cpu, used.cpu, had.cpu, desired.cpu),
@@ -331,7 +333,7 @@ fn requests(entry: &Entry) -> Amount {
     pod_requests(&with(&entry.pod, &entry.allocation.allocated))
 }
 
-/// What the spec says.
+/// Returns the resources that the pod's spec defines.
 fn defined(pod: &Pod) -> Resources {
     let one = |c: &k8s_openapi::api::core::v1::Container| {
         (c.name.clone(), c.resources.clone().unwrap_or_default())
@@ -354,7 +356,7 @@ fn same(a: &Resources, b: &Resources) -> bool {
         })
 }
 
-/// The pod as if its spec asked for these resources.
+/// Returns the pod with these resources in place of those in its spec.
 pub fn with(pod: &Arc<Pod>, resources: &Resources) -> Arc<Pod> {
     match replaced(pod, resources) {
         Cow::Borrowed(_) => pod.clone(),
@@ -362,7 +364,7 @@ pub fn with(pod: &Arc<Pod>, resources: &Resources) -> Arc<Pod> {
     }
 }
 
-/// As [`with`], for a pod that is not shared.
+/// Returns the pod with these resources, as [`with`] does, for a pod that is not in an `Arc`.
 pub fn replaced<'a>(pod: &'a Pod, resources: &Resources) -> Cow<'a, Pod> {
     if same(&defined(pod), resources) {
         return Cow::Borrowed(pod);

@@ -1,4 +1,4 @@
-//! Several pods on a small node: who gets more, who waits, and what a restart of the agent remembers.
+//! Tests with several pods on a small node: which resizes are granted, which wait, and what survives a restart of the agent.
 
 use serde_json::json;
 
@@ -35,7 +35,7 @@ impl Node {
         self.allocations.add(pod, &self.worker);
     }
 
-    /// `CPU` or `CPU REASON`: what the pod has after it asked, and why not more.
+    /// Requests the pod's resources, and returns `CPU` or `CPU REASON`: the allocated CPU, and the reason why it did not get more.
     fn ask(&self, pod: &Arc<Pod>) -> String {
         let (allocation, pending) = self.allocations.allocate(pod);
         let cpu = &allocation.allocated["c"]
@@ -51,7 +51,7 @@ impl Node {
 }
 
 #[test]
-fn more_is_given_as_far_as_there_is() {
+fn resize_is_granted_only_as_far_as_resources_are_free() {
     let node = Node::new();
     node.add(&pod("a", "300m", 0, 1));
     node.add(&pod("b", "500m", 0, 1));
@@ -73,7 +73,7 @@ fn more_is_given_as_far_as_there_is() {
 }
 
 #[test]
-fn what_is_given_back_goes_to_the_most_important() {
+fn released_resources_go_to_the_pod_with_the_highest_priority() {
     let node = Node::new();
     for uid in ["a", "b", "c"] {
         node.add(&pod(uid, "300m", 0, 1));
@@ -87,9 +87,9 @@ fn what_is_given_back_goes_to_the_most_important() {
     assert_eq!(node.ask(&high), "600m");
 }
 
-/// The API may have a newer spec when the agent comes back: it is a resize, and not what the containers have.
+/// The API may have a newer spec when the agent comes back. That is a resize request, and not the containers' allocation.
 #[test]
-fn a_restart_forgets_nothing() {
+fn allocations_survive_a_restart_of_the_agent() {
     let node = Node::new();
     node.add(&pod("a", "300m", 0, 1));
     node.allocations.complete();

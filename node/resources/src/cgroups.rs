@@ -47,7 +47,7 @@ static DURATIONS: HistogramVec<1> = Component::Kubelet.histogram(
     &DEFAULT_BUCKETS,
 );
 
-/// Why a limit is not in effect.
+/// The reason why a cgroup limit could not be applied.
 #[derive(Debug, thiserror::Error)]
 pub enum CgroupError {
     #[error("cannot write {}: {source}", path.display())]
@@ -68,19 +68,19 @@ pub enum CgroupError {
 #[derive(Debug, Clone)]
 pub struct Cgroups {
     tree: Tree,
-    /// The driver of new pods.
+    /// The cgroup driver that is used for new pods.
     driver: Driver,
     /// Whether somebody else may change the runtime's driver.
     follows_runtime: bool,
     settings: Settings,
     cpu_manager: CpuManager,
     swap: Swap,
-    /// Held while limits are set.
+    /// The lock that is held while limits are set.
     writing: Arc<Mutex<()>>,
     requests_changed: Arc<Notify>,
 }
 
-/// The limit of processes on the whole node, if that runs in a container.
+/// Returns the process limit of the whole node, if the node runs in a container that has one.
 pub(crate) fn root_pid_limit() -> Option<u64> {
     Tree::detect().read("/", Limit::Pids(None))
 }
@@ -102,7 +102,7 @@ fn swap_for_pods(config: &AgentConfig, machine: &Machine) -> Swap {
 }
 
 impl Cgroups {
-    /// The tree without settings: enough to read it, and to remove pods.
+    /// Detects the cgroup tree without any settings, which is enough to read it and to remove pods.
     pub fn detect(driver: Driver) -> Cgroups {
         Cgroups {
             tree: Tree::detect(),
@@ -143,7 +143,7 @@ impl Cgroups {
         cgroups
     }
 
-    /// Whether limits are those of version 2.
+    /// Returns whether the machine uses cgroup v2.
     pub fn is_unified(&self) -> bool {
         self.tree.unified
     }
@@ -164,7 +164,8 @@ impl Cgroups {
         &self.cpu_manager
     }
 
-    /// containerd keeps the driver of a sandbox for all its containers, whatever its configuration says by now.
+    /// Returns the driver that manages an existing cgroup. containerd keeps a sandbox's driver for all its containers, even after its
+    /// configuration has changed.
     fn driver_of(&self, cgroup: &Cgroup) -> Driver {
         let other = self.driver.other();
         match cgroup {
@@ -212,7 +213,7 @@ impl Cgroups {
         }
     }
 
-    /// Sets what the pod as a whole may use.
+    /// Sets the limits of the pod's cgroup.
     pub async fn limit_pod(&self, pod: &Pod, sum: PodResources) {
         let _writing = self.writing.lock().await;
         let started = Instant::now();
@@ -220,7 +221,7 @@ impl Cgroups {
         DURATIONS.with(["update"]).observe_since(started);
     }
 
-    /// Removes the pod's cgroup with what is below it, now empty.
+    /// Removes the pod's cgroup and the cgroups below it, which are empty by now.
     pub async fn remove_pod(&self, uid: &str) {
         let _writing = self.writing.lock().await;
         let started = Instant::now();
@@ -232,7 +233,7 @@ impl Cgroups {
         DURATIONS.with(["destroy"]).observe_since(started);
     }
 
-    /// Has the CPU weights of the QoS classes follow the requests of their pods, soon.
+    /// Schedules an update of the QoS classes' CPU weights from the requests of their pods.
     pub fn update_qos_cgroups(&self) {
         self.requests_changed.notify_one();
     }
@@ -248,7 +249,7 @@ impl Cgroups {
         self.tree.unreclaimable_memory(path)
     }
 
-    /// The CPUs that the kernel allows a container; None where the runtime keeps its cgroup elsewhere.
+    /// Returns the CPUs that the kernel allows a container, or `None` if the runtime keeps its cgroup elsewhere.
     pub(crate) fn container_cpus(&self, pod: &Pod, id: &str) -> Option<String> {
         let of_pod = self.directory("cpuset", &self.path(&Cgroup::of(pod)));
         let names = [id.to_owned(), format!("cri-containerd-{id}.scope")];
@@ -261,7 +262,7 @@ impl Cgroups {
         self.settings.pod_limits(sum, is_pinned)
     }
 
-    /// The limits as far as the kernel and the driver can keep them.
+    /// Returns the limits that the kernel supports, rounded to what the driver can store.
     fn expressible(&self, driver: Driver, mut limits: Vec<Limit>) -> Vec<Limit> {
         limits.retain(|limit| self.tree.supports(*limit));
         match driver {

@@ -28,7 +28,7 @@ use policy::{Assignments, StaticPolicy};
 use topology::Topology;
 pub(crate) use topology::usable_cpus;
 
-/// Settings of CPUs that do not suit the machine.
+/// An error for CPU settings that do not suit the machine.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CpuSettingsError {
     #[error("--reserved-cpus names {named}, and the machine has the CPUs {usable}")]
@@ -52,14 +52,14 @@ pub fn check(config: &KubeletConfig, reserved_millis: u64) -> Result<(), CpuSett
     Ok(())
 }
 
-/// Where a container runs.
+/// The CPUs on which a container runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerCpus {
     pub set: CpuSet,
     pub is_exclusive: bool,
 }
 
-/// A handle; the default one has the policy `none`.
+/// A handle to the CPU manager. The default value has the policy `none`.
 #[derive(Debug, Clone, Default)]
 pub struct CpuManager(pub(crate) Option<Arc<Pinning>>);
 
@@ -78,7 +78,7 @@ struct State {
 }
 
 impl CpuManager {
-    /// `reserved_millis` is all the CPU that is reserved.
+    /// Opens the CPU manager with the configured policy. `reserved_millis` is the total reserved CPU, in millicores.
     pub fn open(config: &AgentConfig, reserved_millis: u64) -> CpuManager {
         let kubelet = &config.kubelet;
         if kubelet.cpu_manager_policy == CpuManagerPolicy::None {
@@ -124,7 +124,8 @@ impl CpuManager {
         pinning.policy.assign(pod, &state.assignments).map(drop)
     }
 
-    /// Gives the pod its CPUs. One that ran before the policy or the machine changed may find none, and then shares.
+    /// Assigns the pod its exclusive CPUs. A pod that ran before the policy or the machine changed may find none, and then uses the shared
+    /// pool.
     pub fn add(&self, pod: &Pod) {
         self.change(|policy, assignments| {
             let assigned = policy.assign(pod, assignments).unwrap_or_else(|error| {
@@ -145,7 +146,7 @@ impl CpuManager {
         self.retain(|other| other != uid);
     }
 
-    /// Frees the CPUs of all other pods.
+    /// Frees the CPUs of all pods for which `keep` is false.
     pub fn retain(&self, keep: impl Fn(&str) -> bool) {
         self.change(|_, assignments| assignments.retain(|uid, _| keep(uid)));
     }
@@ -175,7 +176,7 @@ impl CpuManager {
         }
     }
 
-    /// None with the policy `none`.
+    /// Returns the CPUs on which a container runs, or `None` with the policy `none`.
     pub fn cpus(&self, uid: &str, container: &str) -> Option<ContainerCpus> {
         let pinning = self.0.as_ref()?;
         let assignments = &pinning.state.lock().assignments;
@@ -192,19 +193,19 @@ impl CpuManager {
         self.0.as_ref().is_some_and(has)
     }
 
-    /// For the pod-resources API; empty for a container that shares.
+    /// Returns a container's exclusive CPUs for the pod-resources API; empty if it uses the shared pool.
     pub(crate) fn exclusive_cpus(&self, uid: &str, container: &str) -> Vec<i64> {
         let own = self.cpus(uid, container).filter(|cpus| cpus.is_exclusive);
         own.map(|cpus| ids(&cpus.set)).unwrap_or_default()
     }
 
-    /// For the pod-resources API: the CPUs that can be exclusive, taken or not.
+    /// Returns the CPUs that can be exclusive, whether assigned or not, for the pod-resources API.
     pub(crate) fn allocatable_cpus(&self) -> Vec<i64> {
         let all = self.0.as_ref().map(|p| ids(&p.policy.allocatable()));
         all.unwrap_or_default()
     }
 
-    /// Why the pod cannot go from its allocated resources to the desired ones, if the policy is the reason.
+    /// Returns the reason if the CPU policy forbids resizing the pod from its allocated resources to the desired ones.
     pub(crate) fn forbids_resize(&self, allocated: &Pod, desired: &Pod) -> Option<String> {
         let requests = |pod: &Pod| -> Vec<i64> {
             let resources =

@@ -15,7 +15,7 @@ use crate::cpu_manager::{CpuSet, checkpoint, usable_cpus};
 
 const FIX: &str =
     "check that the kernel has the cpuset controller, and that the data directory is writable";
-/// The kubelet takes any period; a shorter one would keep a CPU busy.
+/// The minimum reconcile period of the CPU manager. The kubelet accepts any period, but a shorter one would keep a CPU busy.
 const MIN_PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
@@ -26,7 +26,8 @@ enum ReconcileError {
     Checkpoint(#[from] std::io::Error),
 }
 
-/// Never returns. With the policy `none` it only frees the containers that an earlier static policy has pinned.
+/// Keeps running containers on their assigned CPUs. With the policy `none` it only unpins the containers that an earlier static policy has
+/// pinned. Never returns.
 pub async fn run(deps: Arc<Dependencies>) {
     let (config, manager) = (&deps.config, &deps.allocations.cpu_manager);
     let path = config.data_dir.join(checkpoint::FILE_NAME);
@@ -51,7 +52,8 @@ pub async fn run(deps: Arc<Dependencies>) {
     std::future::pending().await
 }
 
-/// True if every running container has its CPUs; false also while the pod of one is not known.
+/// Moves the running containers to their CPUs once. Returns true if every container has its CPUs, and false otherwise, also while a
+/// container's pod is unknown.
 async fn reconcile(
     deps: &Dependencies,
     sent: &mut HashMap<String, CpuSet>,

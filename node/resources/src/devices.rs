@@ -1,9 +1,9 @@
-//! Devices for containers: from device plugins (`plugins`) and from the drivers of ResourceClaims (`dra`), and the API that tells
-//! who has which (`pod_resources`).
+//! Devices for containers: from device plugins (`plugins`) and from the drivers of ResourceClaims (`dra`), and the API that reports which
+//! container has which (`pod_resources`).
 //!
-//! A pod's worker asks for its devices before it creates the sandbox, and gives them back when all containers have stopped. Until then
-//! no other pod gets them, whatever the API says of the first. Who has what is checkpointed before a container can use it, and is
-//! written on the container too (`recovery`), so a lost checkpoint gives no device a second owner (ADR 0078).
+//! A pod's worker requests its devices before it creates the sandbox, and releases them when all containers have stopped. Until then no
+//! other pod gets them, regardless of the first pod's state in the API. Assignments are checkpointed before a container can use them, and
+//! are written on the container too (`recovery`), so a lost checkpoint gives no device a second owner (ADR 0078).
 //!
 //! Upstream: `pkg/kubelet/cm/container_manager_linux.go`.
 
@@ -37,7 +37,7 @@ pub use plugins::Capacities;
 use plugins::DevicePlugins;
 pub use run_options::RunOptions;
 
-/// Wait before what a pod of an earlier run has left is released again.
+/// The retry delay for releasing the devices that a pod of an earlier run has left.
 const RELEASE_RETRY: Duration = Duration::from_secs(10);
 
 /// What the management of devices needs from the rest of the agent.
@@ -54,7 +54,7 @@ pub struct Dependencies {
 pub enum DeviceError {
     #[error(transparent)]
     Plugin(#[from] plugins::AllocateError),
-    /// The pod has waited long enough, and fails as a kubelet's does at once.
+    /// The pod has waited too long for its devices and fails. A kubelet would fail it at once.
     #[error("Allocate failed due to {0}, which is unexpected")]
     Unavailable(plugins::AllocateError),
     #[error("prepare dynamic resources: {0}")]
@@ -85,7 +85,7 @@ pub struct Devices {
 }
 
 impl Devices {
-    /// As the checkpoints in `directory` have them.
+    /// Loads the device state from the checkpoints in `directory`.
     pub fn load(directory: &Path, boot_id: &str, client: kube::Client, cri: Cri) -> Devices {
         let changes = watch::Sender::new(());
         Devices {
@@ -97,7 +97,7 @@ impl Devices {
         }
     }
 
-    /// What device plugins add to the Node's capacity.
+    /// Returns a receiver of the capacity that device plugins add to the Node.
     pub fn capacities(&self) -> watch::Receiver<Capacities> {
         self.plugins.capacities()
     }
@@ -116,7 +116,8 @@ impl Devices {
         self.dra.prepare(pod).await.map_err(DeviceError::Prepare)
     }
 
-    /// What the container is to be created with. To be called before each start: a plugin may reset its devices then.
+    /// Returns the device settings with which to create the container. Call it before each start, since a plugin may reset its devices
+    /// then.
     pub async fn run_options(
         &self,
         pod: &Pod,
@@ -170,7 +171,7 @@ impl Devices {
         }
     }
 
-    /// Has the owners of devices report their health whenever that changes. Never returns.
+    /// Wakes the workers of pods with devices whenever the health of a device changes, so that they report it. Never returns.
     async fn wake_owners(&self, pods: &dyn PodSet) {
         let mut changes = self.changes.subscribe();
         loop {
@@ -181,7 +182,7 @@ impl Devices {
         }
     }
 
-    /// Releases what the checkpoints have of pods that no worker will end.
+    /// Releases the checkpointed devices of pods that have no worker to terminate them.
     async fn release_orphans(&self, pods: &dyn PodSet) {
         while self.recover().await.is_err() {
             tokio::time::sleep(RELEASE_RETRY).await;
@@ -209,7 +210,7 @@ fn may_use_devices(pod: &Pod) -> bool {
     claims.flatten().next().is_some() || names.any(|(name, _)| name.contains('/'))
 }
 
-/// Opens the sockets for plugins of all types and for the pod-resources API, and starts what looks after devices.
+/// Opens the sockets for plugins of all types and for the pod-resources API, and starts the tasks that manage devices.
 pub fn start(tasks: &Tasks, deps: &Arc<Dependencies>, pods: &Arc<dyn PodSet>) {
     let (devices, directory) = (&deps.devices, deps.volumes.kubelet_dir());
     let registry = plugins::Registry::new(&devices.plugins, directory, &tasks.stop);

@@ -20,7 +20,7 @@ pub fn check(config: &AgentConfig, machine: &Machine) -> Result<(), AgentError> 
     amounts.map_err(|error| AgentError::Resources(error.into()))
 }
 
-/// Starts what keeps the limits of cgroups and the CPUs of containers as they should be.
+/// Starts the tasks that reconcile the limits of cgroups and the CPUs of containers.
 pub fn start(tasks: &Tasks, deps: &Arc<Dependencies>) {
     let state = (deps.clone(), tasks.clone());
     tasks.keep_running("cgroups-task", state, |(deps, tasks)| {

@@ -46,7 +46,7 @@ pub struct Dependencies {
     pub cgroups: Cgroups,
 }
 
-/// A node condition that is good when it is False.
+/// A node pressure condition, for which the status False means healthy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pressure {
     Memory,
@@ -57,7 +57,7 @@ pub enum Pressure {
 /// The pressures that the node is under.
 pub type Conditions = watch::Sender<BTreeSet<Pressure>>;
 
-/// Starts what evicts pods and keeps `conditions` true.
+/// Starts the tasks that evict pods and keep `conditions` up to date.
 pub fn start(
     tasks: &Tasks,
     deps: Arc<Dependencies>,

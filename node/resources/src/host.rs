@@ -14,7 +14,7 @@ pub struct HostMemory {
     /// The kernel's estimate of what can be allocated without swapping.
     pub available: u64,
     pub usage: u64,
-    /// Without the files that the kernel can drop at once.
+    /// The memory in use, without the file cache that the kernel can drop at once.
     pub working_set: u64,
     pub rss: u64,
     pub cache: u64,
@@ -44,7 +44,7 @@ impl HostMemory {
     }
 }
 
-/// The value of a line `KEY: NUMBER kB`; 0 if there is none.
+/// Returns the value of the line `KEY: NUMBER kB` in bytes, or 0 if there is no such line.
 pub(crate) fn bytes_in(text: &str, key: &str) -> u64 {
     let mut lines = text.lines();
     let line = lines.find_map(|l| l.strip_prefix(key)?.strip_prefix(':'));
@@ -65,7 +65,7 @@ pub fn memory_limit() -> Option<u64> {
     (limit < HostMemory::read().total).then_some(limit)
 }
 
-/// CPU time of everything that was not idle, in nanoseconds: for kernels that count none for the root of the cgroups.
+/// Returns the machine's non-idle CPU time in nanoseconds, for kernels that account none for the root cgroup.
 pub(crate) fn busy_time() -> u64 {
     let stat = text("/proc/stat");
     let fields = stat.lines().next().unwrap_or_default().split_whitespace();
@@ -85,7 +85,7 @@ pub fn boot_time() -> Option<Timestamp> {
     Timestamp::from_second(seconds.trim().parse().ok()?).ok()
 }
 
-/// The most tasks that there may be, and how many there are.
+/// Returns the maximum number of tasks on the machine, and their current number.
 pub fn processes() -> (u64, u64) {
     let limit = |name| {
         text(&format!("/proc/sys/kernel/{name}"))
@@ -110,7 +110,7 @@ pub struct Interface {
     pub sent: Traffic,
 }
 
-/// One direction of it.
+/// The traffic of a network interface in one direction.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Traffic {
     pub bytes: u64,
@@ -164,7 +164,7 @@ pub fn disk_of(path: &Path) -> String {
     disk_name(&format!("{major}:{minor}"))
 }
 
-/// Bytes and inodes of the filesystem at `path`.
+/// The bytes and inodes of a filesystem.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Filesystem {
     pub capacity: u64,

@@ -12,7 +12,7 @@ use crate::host::HostMemory;
 #[derive(Debug, Clone, Default)]
 pub struct Machine {
     pub cpus: u64,
-    /// In a container, no more than its limit.
+    /// The machine's memory in bytes. In a container it is capped at the container's limit.
     pub memory_bytes: u64,
     pub swap_bytes: u64,
     pub disk_bytes: u64,

@@ -1,6 +1,6 @@
-//! The resource usage of the node, its pods and their containers: what `/stats/summary`, the metrics and eviction read.
+//! The resource usage of the node, its pods and their containers, which `/stats/summary`, the metrics and eviction read.
 //!
-//! Nothing is measured until somebody asks.
+//! Nothing is measured until it is requested.
 //!
 //! Upstream: `pkg/kubelet/stats`.
 
@@ -31,7 +31,7 @@ pub struct Dependencies {
     pub cgroups: Cgroups,
 }
 
-/// Where statistics come from, and what is remembered from one request to the next.
+/// The provider of resource statistics, with the data that it caches between requests.
 #[derive(Clone)]
 pub struct Provider {
     deps: Arc<Dependencies>,

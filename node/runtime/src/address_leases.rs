@@ -15,16 +15,17 @@ use rustix::fs::{FlockOperation, flock};
 
 use crate::cri::Cri;
 
-/// A difference is put right when two comparisons in a row have found it.
+/// The interval at which IP leases are compared with the sandboxes. A difference is corrected when two consecutive comparisons have found
+/// it.
 const PERIOD: Duration = Duration::from_secs(4);
-/// While the leases were right and have not changed, the sandboxes are listed only this often.
+/// The interval at which the sandboxes are listed while the leases were correct and have not changed.
 const RESYNC_PERIOD: Duration = Duration::from_secs(30);
 /// host-local's directory for the pod network, below the agent's.
 const LEASES: &str = "cni/xebec";
 /// Where containerd caches the plugins' results, as `NETWORK-SANDBOX-DEVICE`.
 const RESULTS: &str = "/var/lib/cni/results";
 
-/// The sandbox's id for each leased address; empty if the file is.
+/// The sandbox id for each leased address; empty if the lease file is empty.
 type Leases = BTreeMap<IpAddr, String>;
 /// Every sandbox by its id, with its addresses if it is ready.
 type Sandboxes = HashMap<String, Vec<IpAddr>>;
@@ -44,7 +45,7 @@ impl std::fmt::Display for Repair {
     }
 }
 
-/// Never returns.
+/// Keeps the CNI plugins' IP leases and result files in sync with the runtime's sandboxes. Never returns.
 pub async fn reconcile(agent_dir: PathBuf, cri: Cri) {
     let dir = agent_dir.join(LEASES);
     let (mut sandboxes, mut before) = (Sandboxes::new(), BTreeSet::new());
@@ -100,7 +101,7 @@ fn repairs(leases: &Leases, sandboxes: &Sandboxes) -> BTreeSet<Repair> {
     found
 }
 
-/// The sandboxes as they are now. An address is asked for once.
+/// Lists the current sandboxes with their addresses. Addresses that are in `cached` are not requested again.
 async fn list_sandboxes_with_ips(
     cri: &Cri,
     cached: &Sandboxes,
@@ -131,7 +132,7 @@ async fn list_sandboxes_with_ips(
     Ok(sandboxes)
 }
 
-/// containerd 1 cannot stop a sandbox whose cached result is incomplete, and needs none.
+/// Removes a sandbox's incomplete cached CNI results. containerd 1 cannot stop a sandbox with such a result, but can stop one without any.
 fn remove_torn_results(sandbox: &PodSandbox) {
     for (network, device) in [("xebec", "eth0"), ("cni-loopback", "lo")] {
         let path = Path::new(RESULTS).join(format!("{network}-{}-{device}", sandbox.id));
@@ -151,7 +152,7 @@ fn read(dir: &Path) -> Leases {
     entries.filter_map(lease).collect()
 }
 
-/// A lease has the sandbox's id in its first line, and the device in the second.
+/// Reads the sandbox id from a lease file, which has it in its first line and the device in the second.
 fn holder(lease: &Path) -> io::Result<String> {
     let bytes = std::fs::read(lease)?;
     let text = String::from_utf8_lossy(&bytes);
@@ -183,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leases_end_up_as_the_sandboxes_have_them() {
+    fn ip_leases_are_reconciled_with_the_sandboxes() {
         let address = |last: u8| IpAddr::from([10, 42, 0, last]);
         let dir = tempfile::tempdir().expect("a directory");
         let sandboxes = Sandboxes::from([

@@ -1,4 +1,4 @@
-//! The container runtime as the rest of the agent sees it: started or connected to, and asked what it is.
+//! The container runtime as the rest of the agent sees it: the agent starts it or connects to it, and queries its version.
 //!
 //! Upstream: `pkg/kubelet/runtime.go`.
 
@@ -21,17 +21,17 @@ use crate::{address_leases, images};
 /// How often a runtime that has not responded yet is asked.
 const READY_PERIOD: Duration = Duration::from_millis(100);
 
-/// The container runtime: somebody else's, or our own.
+/// The container runtime: an external one, or the agent's own containerd.
 pub struct Runtime {
     pub cri: Cri,
-    /// That of our own containerd; another runtime has to be asked.
+    /// The cgroup driver of the agent's own containerd. An external runtime has to be asked for its driver.
     pub cgroup_driver: Option<CgroupDriver>,
     own: Option<(Arc<Containerd>, ImagesConfig)>,
     health: Health,
 }
 
 impl Runtime {
-    /// Starts nothing yet.
+    /// Creates the runtime for this configuration, without starting anything.
     pub fn new(
         config: &AgentConfig,
         own_driver: impl FnOnce() -> CgroupDriver,
@@ -87,17 +87,17 @@ impl Runtime {
         })
     }
 
-    /// Those of our own containerd.
+    /// Returns the runtime handlers of the agent's own containerd, or `None` for an external runtime.
     pub fn handlers(&self) -> Option<Handlers> {
         self.own.as_ref().map(|(own, _)| own.handlers())
     }
 
-    /// That of our own containerd.
+    /// Returns the snapshotter of the agent's own containerd, or `None` for an external runtime.
     pub fn snapshotter(&self) -> Option<&str> {
         self.own.as_ref().map(|(own, _)| own.snapshotter())
     }
 
-    /// Starts containerd and what looks after it. Containers keep running after `stop`.
+    /// Starts containerd and the tasks that maintain it. Containers keep running after `stop`.
     pub fn spawn_tasks(&self, tasks: &TaskTracker, stop: &CancellationToken) {
         if let Err(error) = prepare_netns_dir() {
             tracing::warn!(%error, "pods may not end after `ip netns add`");
@@ -131,7 +131,7 @@ impl Runtime {
         });
     }
 
-    /// Runs a task until `stop`, and again should it end.
+    /// Runs a task until `stop`, and restarts it if it ends.
     fn spawn<F: Future<Output = ()> + Send + 'static>(
         &self,
         tasks: &TaskTracker,

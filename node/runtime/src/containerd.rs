@@ -59,7 +59,7 @@ pub enum ContainerdError {
     #[error("{program} is not installed")]
     NotInstalled {
         program: &'static str,
-        /// The Debian and Ubuntu package that has it.
+        /// The Debian and Ubuntu package that provides the missing program.
         package: &'static str,
     },
     /// A Unix socket path is limited by the kernel to 107 bytes.
@@ -73,20 +73,20 @@ pub enum ContainerdError {
     },
     #[error("{action} {path}: {source}")]
     File {
-        /// What was tried, as a verb.
+        /// The action that was attempted, as a verb.
         action: &'static str,
         path: PathBuf,
         #[source]
         source: std::io::Error,
     },
-    /// With the fatal error from its log, if it wrote one.
+    /// containerd exited, with the fatal error from its log if it wrote one.
     #[error("containerd exited{}", .0.as_ref().map(|line| format!(": {line}")).unwrap_or_default())]
     Exited(Option<String>),
     #[error("containerd is outdated, and is not restarted while its disk is full")]
     NoRoomToRestart,
     #[error("--default-runtime: there is no handler {name}; this node has {handlers}")]
     UnknownDefaultRuntime { name: String, handlers: String },
-    /// The text is `ctr`'s own.
+    /// `ctr` failed; the text is its error message.
     #[error("{0}")]
     Ctr(String),
 }
@@ -104,7 +104,7 @@ impl ContainerdError {
         }
     }
 
-    /// What an operator can do when containerd does not start with this error.
+    /// Returns advice on how an operator can fix this error, when it keeps containerd from starting.
     fn fix(&self, log: &Path) -> String {
         match self {
             ContainerdError::NotInstalled { package, .. } => {
@@ -121,7 +121,7 @@ impl ContainerdError {
     }
 }
 
-/// Only root can read the file. A missing one counts as empty.
+/// Writes a file that only root can read, unless it already has this text. A missing file counts as empty.
 fn write_if_changed(path: &Path, text: &str) -> std::io::Result<()> {
     if std::fs::read(path).unwrap_or_default() != text.as_bytes() {
         std::fs::create_dir_all(path.parent().unwrap_or(path))?;
@@ -137,31 +137,31 @@ pub struct Containerd {
     snapshotter: String,
     rewriter: registries::Rewriter,
     search: Mutex<drop_ins::Search>,
-    /// Whether the current process has.
+    /// Whether the current containerd process has responded yet.
     has_responded: AtomicBool,
     handlers: watch::Sender<Option<BTreeSet<String>>>,
     cri: Cri,
     reserve: reserve::Reserve,
-    /// Whether it responds.
+    /// The health check of whether containerd responds.
     check: Check,
-    /// Whether it has loaded its containers.
+    /// The health check of whether containerd has loaded its containers.
     load_check: Check,
-    /// Whether it can be replaced when it is outdated.
+    /// The health check of whether an outdated containerd can be replaced.
     update_check: Check,
-    /// Whether all drop-in files and options take effect.
+    /// The health check of whether all drop-in files and options take effect.
     config_check: Check,
     registries_check: Check,
 }
 
 impl Containerd {
-    /// The same with the CNI configuration and plugins of another provider.
+    /// Makes containerd use the CNI configuration and plugins of another provider.
     pub(crate) fn with_cni_provider(mut self) -> Containerd {
         self.paths.cni_conf_dir = PROVIDER_CONF_DIR.into();
         self.paths.cni_bin_dir = Some(PROVIDER_BIN_DIR.into());
         self
     }
 
-    /// Starts nothing. `agent_dir` is `DATA_DIR/agent`, and exists.
+    /// Creates the supervisor of containerd without starting anything. `agent_dir` is `DATA_DIR/agent`, and must exist.
     pub fn new(
         agent_dir: &Path,
         options: Options,

@@ -28,14 +28,14 @@ use transport::Transport;
 const MAX_MESSAGE_BYTES: usize = 40 << 20;
 /// How long an ordinary call may take, as the kubelet's `runtimeRequestTimeout`.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a container's end is waited for at most.
+/// The maximum time to wait for a container to stop.
 const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 3600);
 /// How long the runtime may take to report that a command has timed out.
 const EXEC_REPORT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Creating a sandbox includes its network.
+/// The timeout of creating a sandbox, which includes setting up its network.
 const SANDBOX_TIMEOUT: Duration = Duration::from_secs(240);
 
-/// What the runtime answered, or why it did not.
+/// The result of a CRI call.
 pub type Result<T> = std::result::Result<T, Status>;
 
 /// A CRI v1 runtime.
@@ -120,7 +120,8 @@ impl Cri {
             .into_inner())
     }
 
-    /// What the runtime asks its caller to keep to; one of before CRI had this call does not know it.
+    /// Returns the configuration that the runtime expects its caller to follow. A runtime that predates this CRI call does not implement
+    /// it.
     pub async fn runtime_config(&self) -> Result<cri::RuntimeConfigResponse> {
         let message = cri::RuntimeConfigRequest {};
         let mut runtime = self.runtime.clone();
@@ -128,7 +129,7 @@ impl Cri {
         Ok(response.await?.into_inner())
     }
 
-    /// Creates a sandbox by one of the runtime's handlers; the empty name is its own choice.
+    /// Creates a sandbox with one of the runtime's handlers; the empty name selects the default handler.
     pub async fn run_sandbox(
         &self,
         config: cri::PodSandboxConfig,
@@ -279,7 +280,7 @@ impl Cri {
         )
     }
 
-    /// Changes what a running container may use.
+    /// Updates the resources of a running container.
     pub async fn update_container(
         &self,
         id: &str,
@@ -297,7 +298,7 @@ impl Cri {
             .map(|_| ())
     }
 
-    /// Use `containerd::remove_container`, which also handles a leaked task.
+    /// Removes a container through CRI. Prefer `containerd::remove_container`, which also handles a leaked task.
     pub(crate) async fn try_remove_container(&self, id: &str) -> Result<()> {
         let message = cri::RemoveContainerRequest {
             container_id: id.into(),
@@ -321,8 +322,8 @@ impl Cri {
             .map(|_| ())
     }
 
-    /// Runs a command to its end, `limit` at most. Only a runtime that responds can cause `DeadlineExceeded`, so that one that stalls
-    /// fails no liveness probe.
+    /// Runs a command in a container to completion, with the timeout `limit`. Only a runtime that responds can cause `DeadlineExceeded`, so
+    /// a stalled runtime fails no liveness probe.
     pub async fn exec_sync(
         &self,
         id: &str,
@@ -385,7 +386,7 @@ impl Cri {
             .url)
     }
 
-    /// What the containers use that carry all `labels`; an empty list of labels means every container.
+    /// Returns the resource usage of the containers that carry all `labels`; an empty list of labels means every container.
     pub async fn list_container_stats(
         &self,
         labels: &[(&str, &str)],
@@ -430,7 +431,7 @@ impl Cri {
             .into_inner())
     }
 
-    /// The image as it is on this node, if it is.
+    /// Returns the image if it is present on this node.
     pub(crate) async fn image_status(&self, image: &str) -> Result<Option<cri::Image>> {
         let image = Some(cri::ImageSpec {
             image: image.into(),
@@ -489,7 +490,7 @@ impl Cri {
             .images)
     }
 
-    /// Pulls an image; the runtime ends a pull without progress, so no limit is set here.
+    /// Pulls an image. No timeout is set here, since the runtime itself ends a pull that makes no progress.
     pub(crate) async fn pull_image(
         &self,
         image: &str,

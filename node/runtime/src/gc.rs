@@ -1,7 +1,7 @@
 //! Garbage collection: unused images, what finished pods leave behind, and logs of pods that are gone.
 //!
-//! A pod's worker removes its surplus dead containers and sandboxes at once (`pod::decide`), and all of them when the pod is deleted.
-//! What is left for here takes a view of the whole node.
+//! A pod's worker removes its surplus dead containers and sandboxes at once (`pod::decide`), and all of them when the pod is deleted. This
+//! module does the collection that needs a view of the whole node.
 //!
 //! Upstream: `pkg/kubelet/images/image_gc_manager.go`, `pkg/kubelet/kuberuntime/kuberuntime_gc.go`.
 
@@ -26,7 +26,7 @@ use crate::cri::Cri;
 use crate::images::pull::PullRecords;
 
 const PERIOD: Duration = Duration::from_secs(60);
-/// A lasting failure is reported this often: Events about a node are rationed.
+/// The interval at which a persistent failure of garbage collection is reported, since Events about a node are rate limited.
 const REPORT_PERIOD: Duration = Duration::from_secs(3600);
 
 /// What garbage collection needs from the rest of the agent.
@@ -42,7 +42,7 @@ pub struct Dependencies {
 pub struct Collector {
     deps: Arc<Dependencies>,
     pods: Arc<dyn PodSet>,
-    /// Held while images are collected.
+    /// The usage records of images. The lock is held while images are collected.
     images: Arc<Mutex<policy::Usage>>,
 }
 

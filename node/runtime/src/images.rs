@@ -26,7 +26,7 @@ pub use watcher::watch;
 use crate::containerd::ContainerdError;
 
 const ARCHIVES: &str = "images";
-/// Beside containerd's content, so that wiping the one also wipes the memory of the other.
+/// The file that records the imported archives. It is beside containerd's content, so that wiping the content also wipes the record.
 const RECORD: &str = "containerd/root/xebec-imported.json";
 
 /// Whether the agent with this directory has imported every file in its folder of archives.
@@ -48,7 +48,7 @@ pub(crate) fn archived_images(agent_dir: &Path) -> Vec<String> {
     present.flat_map(|(_, images)| images.to_vec()).collect()
 }
 
-/// Where images come from and go to.
+/// The source folder and the target containerd of image imports.
 #[derive(Debug, Clone)]
 pub struct ImagesConfig {
     /// `DATA_DIR/agent`: archives are read from `images/` below it.
@@ -87,13 +87,13 @@ pub enum ImageError {
     NoImages(String),
     #[error("containerd: {}", .0.message())]
     Api(#[from] tonic::Status),
-    /// The processor has no built-in pause program.
+    /// There is no built-in pause program for this CPU architecture.
     #[error("there is no built-in pause image for the architecture {0}")]
     Architecture(String),
     /// A file could not be read or written.
     #[error("{action} {path}: {source}")]
     File {
-        /// What was tried, as a verb.
+        /// The action that was attempted, as a verb.
         action: &'static str,
         /// The file or directory.
         path: PathBuf,

@@ -38,7 +38,7 @@ pub fn start(tasks: &Tasks, cri: &Cri, config: &KubeletConfig) {
     tasks.keep_running("log-rotation", cri.clone(), move |cri| run(cri, limits));
 }
 
-/// Never returns.
+/// Periodically rotates the logs of running containers. Never returns.
 async fn run(cri: Cri, limits: Limits) {
     loop {
         tokio::time::sleep(limits.period).await;
@@ -100,7 +100,8 @@ enum RotateError {
     RemoveOld(#[source] std::io::Error),
 }
 
-/// Somebody has deleted the log, perhaps with its directory. The runtime would write on to the deleted file, without any limit.
+/// Recreates a container's log after somebody has deleted it, perhaps with its directory. Otherwise the runtime would keep writing to the
+/// deleted file, without any limit.
 async fn recreate(cri: &Cri, id: &str, path: &Path) -> Result<(), RotateError> {
     // If this fails, the runtime's error says why.
     let _ = tokio::fs::create_dir_all(path.parent().unwrap_or(path)).await;
@@ -173,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_go_first() {
+    fn oldest_rotated_logs_are_deleted_first() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("0.log");
         for stamp in 1..=6 {

@@ -1,4 +1,4 @@
-//! Containers' logs in CRI's format: one line of a stream, its time and a tag for lines that go on.
+//! Containers' logs in CRI's format: each entry has one line of a stream, its time, and a tag for partial lines.
 //!
 //! It must not know who reads. Parsing is pure.
 //!
@@ -7,7 +7,7 @@
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-/// Where log collectors look: one link for each container, named after pod and container.
+/// The directory that log collectors read, with one link for each container, named after pod and container.
 pub const LINKS: &str = "/var/log/containers";
 /// Where the logs of all pods are, as every log collector expects.
 pub const LOG_ROOT: &str = "/var/log/pods";
@@ -57,12 +57,12 @@ pub fn remove(namespace: &str, pod: &str, container: &str, id: &str, log: &Path)
 /// One entry of a log file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Entry<'a> {
-    /// RFC 3339 with nanoseconds, as written by the runtime.
+    /// The entry's time in RFC 3339 with nanoseconds, as written by the runtime.
     pub time: &'a str,
     pub stream: &'a str,
-    /// The line goes on in the next entry of the stream.
+    /// Whether the line continues in the next entry of the stream.
     pub partial: bool,
-    /// Without its end of line.
+    /// The logged text, without its line ending.
     pub text: &'a [u8],
 }
 
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_log() {
+    fn log_tail_is_limited_in_lines_and_bytes() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("0.log");
         let line =

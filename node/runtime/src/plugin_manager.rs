@@ -1,5 +1,5 @@
-//! Plugins register by a socket in a directory of this node (the kubelet's plugin registration, version 1), and are here as long as
-//! that socket is. What a plugin is for is known only to the handler of its type.
+//! Plugin registration (the kubelet's, version 1): a plugin registers by a socket in a directory of this node, and stays registered as long
+//! as that socket exists. Only the handler of its type knows what a plugin is for.
 //!
 //! Upstream: `pkg/kubelet/pluginmanager`.
 
@@ -27,22 +27,22 @@ use crate::cri::describe;
 
 /// How long a plugin may take for `GetInfo`, and for `NotifyRegistrationStatus`.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
-/// Waits between tries to reach a plugin, doubled up to the last.
+/// The initial backoff between attempts to reach a plugin; it doubles up to `LAST_RETRY`.
 const FIRST_RETRY: Duration = Duration::from_millis(500);
 const LAST_RETRY: Duration = Duration::from_secs(120);
 
-/// What a plugin says of itself.
+/// The information that a plugin reports about itself.
 pub struct PluginInfo {
     pub name: String,
-    /// The socket for its work, by the path that the plugin knows.
+    /// The socket of the plugin's service, by the path that the plugin knows.
     pub endpoint: String,
     pub versions: Vec<String>,
 }
 
-/// Takes the plugins of one type.
+/// Registers the plugins of one type.
 #[async_trait]
 pub trait Handler: Send + Sync {
-    /// `CSIPlugin`, `DRAPlugin` or `DevicePlugin`.
+    /// Returns the plugin type that this handler accepts: `CSIPlugin`, `DRAPlugin` or `DevicePlugin`.
     fn plugin_type(&self) -> &'static str;
 
     async fn register(
@@ -51,17 +51,17 @@ pub trait Handler: Send + Sync {
     ) -> Result<Box<dyn Registered>, HandlerError>;
 }
 
-/// A plugin that a handler has taken.
+/// A plugin that a handler has registered.
 #[async_trait]
 pub trait Registered: Send + Sync {
     /// Runs until the socket is gone. If it returns before, the plugin is deregistered and asked to register again.
     async fn run(&self);
 
-    /// Not called when only the agent ends: what the cluster knows of the plugin stays.
+    /// Deregisters the plugin. This is not called when only the agent exits, so the cluster's information about the plugin stays.
     async fn deregister(&self);
 }
 
-/// Why a handler does not take a plugin.
+/// The reason why a handler rejects a plugin.
 #[derive(Debug, thiserror::Error)]
 pub enum HandlerError {
     #[error("plugin validation failed with err: {0}")]
@@ -70,7 +70,7 @@ pub enum HandlerError {
     Registration(Box<dyn std::error::Error + Send + Sync>),
 }
 
-/// Why a plugin is not registered. What the plugin is notified of is in the kubelet's words.
+/// The reason why a plugin is not registered. The message that the plugin is notified of is the kubelet's.
 #[derive(Debug, thiserror::Error)]
 enum RegistrationError {
     #[error("{}", describe(.0))]
@@ -89,10 +89,10 @@ impl From<Status> for RegistrationError {
     }
 }
 
-/// A socket that was not replaced by another one: its inode and when that was made.
+/// The identity of a socket file, by which a replacement is detected: its inode and the time when that was created.
 type Identity = (u64, i64, i64);
 
-/// The registration directory, and who takes what appears in it.
+/// The plugin manager: the registration directory, and the handlers for the plugins that appear in it.
 #[derive(Clone)]
 pub struct PluginManager {
     pub directory: PathBuf,
@@ -100,7 +100,7 @@ pub struct PluginManager {
 }
 
 impl PluginManager {
-    /// Watches the sockets until `stop`. Returns before if the directory cannot be watched.
+    /// Watches the plugins' sockets until `stop`. Returns early if the directory cannot be watched.
     pub async fn run(self, stop: CancellationToken) {
         if let Err(error) = self.watch(&stop).await {
             tracing::warn!(%error, path = %self.directory.display(), "failed to watch the plugin registration directory");
@@ -233,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_sockets_in_sight_are_plugins() {
+    fn only_sockets_that_are_not_hidden_are_plugins() {
         let directory = tempfile::tempdir().expect("a directory");
         let at = |name: &str| directory.path().join(name);
         std::fs::write(at("file"), "").expect("written");

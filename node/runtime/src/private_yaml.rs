@@ -22,7 +22,7 @@ pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, YamlError> {
     })
 }
 
-/// Whether a key is safe to show. After a missing space, a key includes its value.
+/// Returns whether a YAML key is safe to show. If the space after the colon is missing, a key includes its value.
 pub fn is_field_name(key: &str) -> bool {
     key.chars()
         .all(|c| c.is_ascii_alphabetic() || matches!(c, '_' | '-'))

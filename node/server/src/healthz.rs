@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 /// The check that fails until the agent runs pods, and says what it waits for.
 pub const STARTUP: &str = "startup";
 
-/// Where a starting agent says what it waits for.
+/// Returns the health check through which a starting agent reports what it waits for.
 pub fn startup_check(health: &Health) -> Check {
     health.check(STARTUP, "wait, or fix what the other checks report")
 }
@@ -40,7 +40,8 @@ pub async fn serve_healthz(
     Ok(tokio::spawn(connections::serve(listener, router, stop)))
 }
 
-/// `ok`, or a line for each check that fails. With `?verbose` also a line for each that passes.
+/// Builds the `/healthz` response: `ok`, or a line for each check that fails. With `?verbose` it also has a line for each check that
+/// passes.
 pub fn respond(health: &Health, uri: &Uri) -> (StatusCode, String) {
     let mut parameters = uri.query().unwrap_or_default().split('&');
     let verbose = parameters.any(|parameter| parameter.split('=').next() == Some("verbose"));
@@ -64,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failures_are_always_listed_and_passes_on_request() {
+    fn healthz_lists_failures_always_and_passing_checks_only_if_verbose() {
         let health = Health::default();
         let ask = |uri| {
             let (code, text) = respond(&health, &Uri::from_static(uri));

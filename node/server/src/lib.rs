@@ -1,4 +1,4 @@
-//! What the node serves: the kubelet's API, `/healthz`, and the tunnels to masters.
+//! The node's servers: the kubelet's API, `/healthz`, and the tunnels to masters.
 
 pub mod healthz;
 pub mod server;

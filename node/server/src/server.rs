@@ -51,7 +51,7 @@ use tokio_util::sync::CancellationToken;
 
 /// How long a peer may take for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a port that is taken is tried again.
+/// How long binding is retried while the port is in use.
 const BIND_TIMEOUT: Duration = Duration::from_secs(5);
 const BIND_RETRY: Duration = Duration::from_millis(100);
 
@@ -68,7 +68,7 @@ pub struct Dependencies {
     pub policy_gate: Arc<PolicyGate>,
 }
 
-/// What handlers use.
+/// The state that the request handlers share.
 #[derive(Clone)]
 struct Context {
     deps: Arc<Dependencies>,
@@ -77,18 +77,19 @@ struct Context {
     stats: node_resources::stats::Provider,
 }
 
-/// The certificates that the peer showed.
+/// The certificates that the peer presented.
 #[derive(Clone, Default)]
 struct PeerCertificates(Vec<CertificateDer<'static>>);
 
-/// The ports of the API. Only the first asks who comes.
+/// The listeners of the agent's API. Only the TLS listener authenticates its clients.
 pub struct Listeners {
     tls: TcpListener,
     read_only: Option<TcpListener>,
     cadvisor: Option<TcpListener>,
 }
 
-/// After a restart of the agent the port may still be ours: a child process has copies of all sockets until it has called `exec`.
+/// Binds a port, retrying briefly. After a restart of the agent the port may still be ours, since a child process has copies of all sockets
+/// until it has called `exec`.
 async fn open(port: u16) -> Result<TcpListener, connections::ListenError> {
     let deadline = tokio::time::Instant::now() + BIND_TIMEOUT;
     loop {
@@ -114,7 +115,7 @@ pub async fn bind(config: &AgentConfig) -> Result<Listeners, AgentError> {
     })
 }
 
-/// Serves until `stop`.
+/// Serves the agent's API on the listeners until `stop`.
 pub async fn serve(
     listeners: Listeners,
     deps: Arc<Dependencies>,
@@ -183,7 +184,7 @@ fn error_response(code: StatusCode, message: impl Into<String>) -> Response {
 }
 
 impl Context {
-    /// The running container of that name, newest first, or the kubelet's words for its absence.
+    /// Returns the id of the newest running container with this name, or the kubelet's error response if there is none.
     async fn running_container(
         &self,
         namespace: &str,

@@ -1,8 +1,8 @@
-//! The connections that this agent keeps to the masters: through them a master reaches what runs here, also where its own
-//! network does not lead.
+//! The tunnels that this agent keeps open to the masters. Through them a master reaches what runs on this node, even if its own network has
+//! no route here.
 //!
-//! Each begins as a request to the API, under the node's certificate, and is then HTTP/2 with the roles turned round: the
-//! master asks to be connected with an address, the agent connects (`serve_tunnel`), if something of its own is there (`targets`).
+//! Each tunnel begins as a request to the API with the node's certificate, and then speaks HTTP/2 with the roles reversed: the master asks
+//! for a connection to an address, and the agent connects (`serve_tunnel`) if the address is one of its own (`targets`).
 
 mod connect;
 
@@ -29,18 +29,18 @@ use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 
 const PATH: &str = "/xebec/tunnel";
-/// What both sides call the protocol in `Upgrade`.
+/// The name of the tunnel protocol in the `Upgrade` header.
 const PROTOCOL: &str = "xebec-tunnel";
-/// How long a master may take to take the tunnel, from the first packet on.
+/// The timeout for a master to accept a tunnel, counted from the first packet.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
-/// When the next tunnel is opened in place of one that works: the master authenticates it by the certificate that was current when it
-/// opened.
+/// The age at which a working tunnel is replaced by a new one, because the master authenticates it by the certificate that was current when
+/// it opened.
 const RENEW_PERIOD: Duration = Duration::from_secs(6 * 3600);
-/// The wait after a first failure, doubled with each further one,
+/// The initial backoff after a tunnel failed to open; it doubles with each further failure.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
-/// up to this.
+/// The maximum backoff after a tunnel failed to open.
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
-/// The wait when a master knows no tunnels: an older version, until it is replaced.
+/// The retry delay while a master of an older version does not support tunnels.
 const UNSUPPORTED_BACKOFF: Duration = Duration::from_secs(60);
 
 /// What a tunnel needs from the rest of the agent.
@@ -49,7 +49,7 @@ pub struct Dependencies {
     pub tunnel_targets: Arc<TunnelTargets>,
 }
 
-/// Why there is no tunnel.
+/// The reason why a tunnel could not be opened.
 #[derive(Debug, thiserror::Error)]
 enum OpenError {
     #[error("{0}")]
@@ -89,7 +89,7 @@ pub async fn run(deps: Arc<Dependencies>, servers: Servers, stop: CancellationTo
     }
 }
 
-/// Opens a tunnel to one server again and again, until `unlisted` is cancelled. An open one is left to the master.
+/// Keeps opening a tunnel to one server until `unlisted` is cancelled. A tunnel that is open at that point is left for the master to close.
 async fn run_one(
     deps: Arc<Dependencies>,
     url: String,

@@ -32,7 +32,8 @@ use node_volumes::{ImageVolumes, LocalVolumes, Volumes};
 
 use super::Agent;
 
-/// It exists only during startup: each task gets clones of what it uses.
+/// The parts of the agent that need a running container runtime. This struct exists only during startup; each task gets clones of what it
+/// uses.
 pub(super) struct Parts {
     pub volumes: Arc<Volumes>,
     pub local_volumes: LocalVolumes,
@@ -182,7 +183,7 @@ fn admitter(agent: &Agent, capacity: Amount, disk_bytes: i64) -> Admitter {
     }
 }
 
-/// What the machine gives to pods, by the names of resources.
+/// Returns the machine's allocatable resources, keyed by resource name.
 fn allocatable_resources(
     config: &AgentConfig,
     machine: &Machine,

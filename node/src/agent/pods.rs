@@ -1,4 +1,5 @@
-//! The last stage of startup: what runs pods. Static pods wait only for the container runtime, the API's for the node's registration too.
+//! The last stage of startup, which starts the tasks that run pods. Static pods wait only for the container runtime; the API's pods also
+//! wait for the node's registration.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,10 +20,10 @@ use super::Agent;
 use super::parts::Parts;
 use crate::offline::Offline;
 
-/// Wait after the directories of volumes could not be opened.
+/// The retry delay after the directories of volumes could not be opened.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// Waits for what pods need, and starts what looks after them, their volumes and the agent's API.
+/// Waits for the prerequisites of pods, and starts the tasks for pods, their volumes and the agent's API.
 pub(super) async fn start(agent: &Agent, listeners: Listeners) {
     let (config, tasks) = (&agent.config, &agent.tasks);
     let startup = startup_check(&config.health);
@@ -118,7 +119,7 @@ fn start_resources(agent: &Agent, parts: &Parts, pods: Arc<dyn PodSet>) {
     enforcement::start(tasks, &deps);
 }
 
-/// Starts what needs the node's object.
+/// Starts the tasks that need the node to be registered.
 fn start_registered(agent: &Agent, parts: &Parts, pods: Arc<Pods>) {
     let tasks = &agent.tasks;
     if let Some(contact) = &agent.contact {
@@ -155,7 +156,8 @@ fn start_registered(agent: &Agent, parts: &Parts, pods: Arc<Pods>) {
     tasks.keep_running("pod-watch", pods, Pods::run);
 }
 
-/// The ports were bound at the start, so that one that is taken is an error of the command. A restart binds them again.
+/// Starts serving the agent's API. The ports were bound at the start, so that a port in use is an error of the command. A restart binds
+/// them again.
 fn serve(agent: &Agent, parts: &Parts, listeners: Listeners, pods: Arc<Pods>) {
     let deps = Arc::new(stats::Dependencies {
         cri: agent.runtime.cri.clone(),

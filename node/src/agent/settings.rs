@@ -24,7 +24,7 @@ pub(super) fn apply(settings: &ClusterSettings, config: &mut AgentConfig) {
     }
 }
 
-/// On a master: applies its settings as they are now.
+/// On a master, applies the master's current cluster settings to the agent's configuration.
 pub(super) fn apply_masters(config: &mut AgentConfig) {
     let settings = config.settings.as_mut();
     if let Some(settings) = settings.map(|settings| settings.borrow_and_update().clone()) {

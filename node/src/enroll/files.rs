@@ -12,9 +12,11 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::request::{Pair, Purpose};
 use super::{CertificateError, ClusterSettings, EnrollConfig, EnrollError};
 
-/// A certificate that begins within this time counts as valid: a node without NTP may be hours behind its masters.
+/// The tolerated clock skew: a certificate that becomes valid within this time counts as valid, since a node without NTP may be hours
+/// behind its masters.
 const CLOCK_SKEW: Duration = Duration::from_secs(24 * 3600);
-/// The client certificate before the last renewal, which may have been made while all clocks were ahead.
+/// The file with the client certificate from before the last renewal. It is kept because the renewal may have been made while all clocks
+/// were ahead.
 const PREVIOUS_CLIENT: &str = "client-previous.pem";
 const SETTINGS: &str = "settings.json";
 
@@ -24,14 +26,14 @@ pub(super) struct Files {
     directory: PathBuf,
 }
 
-/// What matters of a certificate.
+/// The fields of a certificate that enrollment needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Certificate {
     common_name: String,
     names: Vec<String>,
     addresses: Vec<IpAddr>,
     pub(super) self_signed: bool,
-    /// Which key has signed it, and which one it is of; where it says so.
+    /// The identifier of the key that signed the certificate, if the certificate names it.
     signed_by: Option<Vec<u8>>,
     key: Option<Vec<u8>>,
     pub(super) not_before: SystemTime,
@@ -47,19 +49,19 @@ impl Certificate {
         self.not_before <= now + CLOCK_SKEW && now < self.not_after
     }
 
-    /// The node that it is for.
+    /// Returns the name of the node that the certificate is for.
     pub(super) fn node_name(&self) -> String {
         let name = self.common_name.strip_prefix("system:node:");
         name.unwrap_or(&self.common_name).to_owned()
     }
 
-    /// Whether it is known to be of another CA than that one.
+    /// Returns whether the certificate is known to be signed by a CA other than `ca`.
     pub(super) fn is_of_another(&self, ca: &Certificate) -> bool {
         let (by, key) = (self.signed_by.as_ref(), ca.key.as_ref());
         by.zip(key).is_some_and(|(by, key)| by != key)
     }
 
-    /// Whether it says what it should.
+    /// Returns whether the certificate names this node and, for a serving certificate, all its addresses.
     pub(super) fn is_for(&self, config: &EnrollConfig, purpose: Purpose) -> bool {
         self.node_name() == config.node_name
             && (purpose == Purpose::Client
@@ -69,7 +71,7 @@ impl Certificate {
 }
 
 impl Files {
-    /// The directory is made with the first file.
+    /// Returns a handle to the certificate files in `directory`, which is created with the first file.
     pub(super) fn at(directory: &Path) -> Self {
         Self {
             directory: directory.to_owned(),
@@ -80,7 +82,7 @@ impl Files {
         self.directory.join("ca.crt")
     }
 
-    /// Certificate and key in one file each.
+    /// Returns the paths of the client certificate and its key, which are the same file.
     pub(super) fn client_pair(&self) -> (PathBuf, PathBuf) {
         self.pair("client")
     }
@@ -89,7 +91,8 @@ impl Files {
         self.pair("serving")
     }
 
-    /// Both are in one file, so that a crash never leaves a certificate beside another one's key.
+    /// Returns the paths of a certificate and its key. Both are in one file, so that a crash never leaves a certificate beside the key of
+    /// another.
     fn pair(&self, name: &str) -> (PathBuf, PathBuf) {
         let path = self.directory.join(format!("{name}.pem"));
         (path.clone(), path)
@@ -107,7 +110,7 @@ impl Files {
         read(&self.serving_pair().0)
     }
 
-    /// The CA that signs now.
+    /// Returns the certificate of the CA that currently signs.
     pub(super) fn ca_certificate(&self) -> Result<Option<Certificate>, EnrollError> {
         read(&self.ca())
     }
@@ -127,7 +130,7 @@ impl Files {
         Ok(hashed.into_iter().map(|(hash, _)| hash).collect())
     }
 
-    /// Whether the CA's file was another one.
+    /// Writes `pem` to the CA file if it differs, and returns whether it did.
     pub(super) fn replace_ca(&self, pem: &str) -> Result<bool, EnrollError> {
         let path = self.ca();
         let held =
@@ -150,7 +153,7 @@ impl Files {
         write(&path, &format!("{}{}", pair.certificate, pair.key))
     }
 
-    /// Whether the cluster should accept it, if this machine's clock is right.
+    /// Returns whether the cluster should accept the certificate, assuming that this machine's clock is right.
     pub(super) fn is_usable(&self, certificate: &Certificate, now: SystemTime) -> bool {
         let ca = self.ca_certificate().ok().flatten();
         certificate.is_valid_at(now)
@@ -163,7 +166,7 @@ impl Files {
         Ok(certificate.is_some_and(|certificate| self.is_usable(&certificate, now)))
     }
 
-    /// Goes back to the previous client certificate; false if that is of no use.
+    /// Reverts to the previous client certificate. Returns false if that is not usable.
     pub(super) fn restore_client(&self, now: SystemTime) -> Result<bool, EnrollError> {
         let previous = fs::read_to_string(self.directory.join(PREVIOUS_CLIENT)).unwrap_or_default();
         if !parse(previous.as_bytes()).is_ok_and(|certificate| self.is_usable(&certificate, now)) {
@@ -180,7 +183,7 @@ impl Files {
         )
     }
 
-    /// None if they cannot be read.
+    /// Returns the saved cluster settings, or `None` if they cannot be read.
     pub(super) fn settings(&self) -> Option<ClusterSettings> {
         serde_json::from_slice(&fs::read(self.directory.join(SETTINGS)).ok()?).ok()
     }
@@ -279,7 +282,7 @@ mod tests {
         rcgen::date_time_ymd(year, 6, 1).into()
     }
 
-    /// Valid during that year.
+    /// Returns a certificate and key that are valid during `year`.
     fn issued(year: i32) -> Pair {
         let [key, ca_key] = [(); 2].map(|()| rcgen::KeyPair::generate().unwrap());
         let ca = rcgen::Issuer::new(rcgen::CertificateParams::default(), ca_key);
@@ -296,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_into_the_future_can_be_undone() {
+    fn renewal_to_a_certificate_that_is_not_yet_valid_can_be_undone() {
         let directory = tempfile::tempdir().unwrap();
         let files = Files::at(directory.path());
         files.write_client(&issued(2030)).unwrap();
@@ -309,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pair_is_read_as_it_was_written() {
+    fn certificate_and_key_are_read_as_they_were_written() {
         let directory = tempfile::tempdir().expect("a directory");
         let files = Files::at(directory.path());
         assert_eq!(files.client_certificate().expect("no error"), None);

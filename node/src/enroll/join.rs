@@ -1,4 +1,4 @@
-//! Gets the node a client certificate by its token: the first one, and another when the one that it has is of no use any more.
+//! Obtains a client certificate for the node with its token: the first one, and another when the current one is no longer usable.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,19 +14,20 @@ use super::request::{Purpose, Subject};
 use super::{EnrollError, EnrollToken, Enrolled, TokenClient, TokenSource, request, trust};
 
 pub(super) const RETRY: Duration = Duration::from_secs(3);
-/// Each exchange of a pre-shared token creates a Secret.
+/// The number of join attempts per exchange of a pre-shared token, since each exchange creates a Secret.
 const ATTEMPTS_PER_EXCHANGE: u32 = 20;
-/// A connection that is silent for this long is given up.
+/// The read timeout of connections while joining.
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Enrolled {
-    /// Says whether the node has a certificate that the cluster accepts.
+    /// Returns the health check that reports whether the node has a certificate that the cluster accepts.
     pub(super) fn check(&self) -> Check {
         let fix = "check --server, --token and this machine's clock";
         self.config.health.check("certificates", fix)
     }
 
-    /// Waits for a master, the network, the right time or free disk space; gives up when the cluster says no.
+    /// Joins the cluster for the first time. It keeps waiting for a master, the network, the right time or free disk space, but gives up if
+    /// the cluster rejects the node.
     pub(super) async fn join_first(&self) -> Result<(), EnrollError> {
         let (server, check) = (&self.config.server, self.check());
         startup_check(&self.config.health).pending(format_args!("waiting to join at {server}"));
@@ -70,7 +71,7 @@ impl Enrolled {
         self.join_with(server, &token).await
     }
 
-    /// Nothing on the disk is replaced before the cluster has given a certificate.
+    /// Requests a client certificate from `server` with `token`. Nothing on the disk is replaced before the cluster has issued it.
     async fn join_with(&self, server: &str, token: &EnrollToken) -> Result<(), EnrollError> {
         let ca = trust::cluster_ca_once(server, &token.ca_hash).await?;
         let client = TokenClient {
@@ -93,7 +94,7 @@ impl Enrolled {
         Ok(())
     }
 
-    /// Looks for the reason whenever no master serves this node. Never returns.
+    /// Diagnoses the cause whenever no master serves this node, and tries to recover. Never returns.
     pub(crate) async fn keep_joined(self, client: Client, servers: Servers, tasks: Tasks) {
         let health = &self.config.health;
         loop {
@@ -112,7 +113,7 @@ impl Enrolled {
         }
     }
 
-    /// Fixes what a new certificate can fix after a request has failed so, and reports the rest.
+    /// Handles a request that failed with `error`: fixes what a new certificate can fix, and reports the rest.
     pub(super) async fn recover(
         &self,
         servers: &Servers,

@@ -1,7 +1,6 @@
-//! Keeps a node's certificates good: asks for the next ones before they expire, and after a change of the cluster's CA, of the
-//! node's address or of the clock.
+//! Renews a node's certificates: before they expire, and after a change of the cluster's CA, of the node's address or of the clock.
 //!
-//! It asks through the agent's own client, which goes to any master that responds and rereads the files with each connection.
+//! It sends its requests through the agent's own client, which goes to any master that responds and rereads the files with each connection.
 
 use std::time::{Duration, SystemTime};
 
@@ -16,9 +15,9 @@ use super::{EnrollError, Enrolled, request};
 
 /// The first wait after a request that failed; each further one is twice as long.
 const FIRST_RETRY: Duration = Duration::from_secs(2);
-/// The longest wait after a request that the cluster refused, or answered with a certificate of no use.
+/// The maximum backoff after a certificate request that the cluster rejected, or answered with an unusable certificate.
 const LAST_RETRY: Duration = Duration::from_secs(120);
-/// The longest wait after one that did not get through.
+/// The maximum backoff after a certificate request that did not reach the cluster.
 const LAST_TRANSIENT_RETRY: Duration = Duration::from_secs(10);
 /// The part of a certificate's lifetime after which the next one is asked for: 70 to 90 percent, as the kubelet.
 const RENEW_AFTER_PERCENT: std::ops::Range<u32> = 70..90;
@@ -35,7 +34,8 @@ static SERVING_ERRORS: CounterVec<0> = Kubelet.counter(
 );
 
 impl Enrolled {
-    /// Asks for the next certificates in time. The files are replaced; whoever reads them again has the new ones. Never returns.
+    /// Renews the node's certificates in time. The files are replaced, so whoever reads them again gets the new certificates. Never
+    /// returns.
     pub(crate) async fn keep_renewed(self, client: Client) {
         tokio::join!(
             self.keep_one(&client, Purpose::Client, "client-certificate"),
@@ -85,7 +85,7 @@ impl Enrolled {
         }
     }
 
-    /// False if the CA changed or the clock stepped meanwhile.
+    /// Sleeps for `time`. Returns false if the CA changed or the clock jumped meanwhile.
     async fn sleep_undisturbed(&self, time: Duration) -> bool {
         let mut steps = ClockSteps::new();
         tokio::select! {
@@ -95,9 +95,9 @@ impl Enrolled {
         }
     }
 
-    /// How long until the certificate is to be replaced; at once if it cannot be read, or is not of the cluster's CA.
+    /// Returns how long until the certificate must be renewed: zero if it cannot be read, or is not from the cluster's CA.
     ///
-    /// The signer leaves out names that others have too. So once this process has renewed, a missing name is no reason to ask again.
+    /// The signer leaves out names that other nodes have too. So once this process has renewed, a missing name is no reason to renew again.
     fn due(&self, purpose: Purpose, now: SystemTime, has_renewed: bool) -> Duration {
         let certificate = match purpose {
             Purpose::Client => self.files.client_certificate(),

@@ -1,4 +1,4 @@
-//! Certificate requests: what a node asks for, and how it waits for the response.
+//! Certificate signing requests: what a node requests, and how it waits for the response.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -20,7 +20,7 @@ use rcgen::{CertificateParams, DnType, KeyPair, SanType};
 use super::{EnrollConfig, EnrollError};
 use crate::node_key::NodeKey;
 
-/// Why masters deny a request for the name of another machine.
+/// The reason with which masters deny a certificate request for the name of another machine.
 const NAME_IN_USE: &str = "NodeNameInUse";
 
 /// How long a request may wait for its certificate before another one is made, as the kubelet's.
@@ -29,19 +29,19 @@ const ISSUE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15 * 6
 /// What a certificate is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// To show oneself to the API.
+    /// A client certificate, with which the node authenticates to the API.
     Client,
-    /// To be trusted by the API server.
+    /// A serving certificate, by which the API server trusts the node.
     Serving,
 }
 
-/// Whose certificate it is and what it says.
+/// The subject of a certificate that the node requests.
 #[derive(Debug, Clone)]
 pub(super) struct Subject {
     purpose: Purpose,
     node_name: String,
     addresses: Vec<IpAddr>,
-    /// Where the node key is.
+    /// The agent's directory, which holds the node key.
     agent_dir: PathBuf,
 }
 
@@ -94,7 +94,7 @@ impl Subject {
     }
 }
 
-/// A certificate that nobody trusts, until the cluster has given a better one.
+/// Creates a self-signed certificate, which is used until the cluster has issued one.
 pub(super) fn self_signed(subject: &Subject) -> Result<Pair, EnrollError> {
     let key = KeyPair::generate().map_err(failed)?;
     let certificate = subject.params()?.self_signed(&key).map_err(failed)?;

@@ -1,4 +1,4 @@
-//! How the cluster's agents are set up: read from the cluster once, kept on disk for later starts, and watched with its CA.
+//! The cluster's settings for its agents: read from the cluster once, kept on disk for later starts, and watched together with the CA.
 
 use std::path::Path;
 use std::pin::pin;
@@ -19,7 +19,7 @@ use super::files::Files;
 use super::join::RETRY;
 use super::{EnrollError, Enrolled, PKI, SETTINGS};
 
-/// The CAs to trust, PEM; the one that signs comes first.
+/// The key of the setting that holds the CAs to trust, in PEM. The CA that signs comes first.
 const CA_SETTING: &str = "cluster-ca";
 
 fn settings_in(map: &ConfigMap) -> Result<ClusterSettings, Invalid> {
@@ -39,14 +39,14 @@ pub(crate) async fn fetch(client: &Client) -> kube::Result<ConfigMap> {
     api::with_heartbeat_timeout(maps(client).get(SETTINGS.1)).await
 }
 
-/// An item whenever they change, and after each new list.
+/// Watches the ConfigMap of the cluster's settings. The stream has an item for each change, and after each relist.
 pub(crate) fn watch(client: &Client) -> impl futures::Stream<Item = ConfigMap> + use<> {
     let changes = watch_object(maps(client), SETTINGS.1).backoff(WatchBackoff::default());
     changes.filter_map(|change| std::future::ready(change.ok().flatten()))
 }
 
 impl Enrolled {
-    /// The settings on the disk. Only a node that has none yet waits for a master.
+    /// Returns the cluster's settings from the disk. Only a node that has none yet waits for a master.
     pub(crate) async fn settings(&self) -> Result<ClusterSettings, AgentError> {
         if let Some(saved) = self.files.settings() {
             return Ok(saved);
@@ -79,7 +79,7 @@ impl Enrolled {
         }
     }
 
-    /// Keeps the CA and the settings on the disk as the cluster has them. Other settings than those `in_use` restart the agent.
+    /// Keeps the CA and the settings on the disk in sync with the cluster. Settings that differ from `in_use` restart the agent.
     pub(crate) async fn follow_settings(
         self,
         client: Client,
@@ -104,7 +104,8 @@ impl Enrolled {
         }
     }
 
-    /// None if the settings are invalid: the former ones stay.
+    /// Saves the ConfigMap's CA and settings to the disk, and returns the settings. Returns `None` if they are invalid; the previous
+    /// settings then stay.
     fn store(&self, map: &ConfigMap) -> Result<Option<ClusterSettings>, EnrollError> {
         if let Some(ca) = map.data.as_ref().and_then(|data| data.get(CA_SETTING))
             && self.files.replace_ca(ca)?

@@ -16,24 +16,25 @@ use super::EnrollError;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What a machine sends with each request while it joins.
+/// The parameters of the API client that a machine uses while it joins.
 pub struct TokenClient<'a> {
     /// `https://HOST:PORT` of any master.
     pub server: &'a str,
     /// The CA that the token names, in PEM.
     pub ca: &'a str,
-    /// `ID.SECRET`
+    /// The bootstrap token, as `ID.SECRET`.
     pub token: &'a str,
     pub headers: Vec<(HeaderName, HeaderValue)>,
-    /// A connection that is silent for this long is given up.
+    /// The timeout after which a silent connection is closed.
     pub read_timeout: Duration,
 }
 
 impl TokenClient<'_> {
-    /// The client sends the token only to a master of that CA. It repeats no request by itself.
+    /// Builds the API client, which sends the token only to a master of that CA and does not retry requests by itself.
     ///
     /// # Errors
-    /// The address or the CA is invalid.
+    ///
+    /// Fails if the address or the CA is invalid.
     pub fn build(self) -> Result<Client, EnrollError> {
         let url = self.server.parse();
         let url = url.map_err(|_| EnrollError::ServerAddress(self.server.to_owned()))?;

@@ -1,4 +1,4 @@
-//! Which CA a cluster has, and whether it is the one that the token names. Nothing secret is sent here.
+//! Discovers a cluster's CA, and verifies that it is the one that the token names. Nothing secret is sent here.
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::config::Kubeconfig;
@@ -79,7 +79,7 @@ pub(super) async fn ca_hashes(server: &str) -> Result<Vec<[u8; 32]>, EnrollError
         .collect())
 }
 
-/// As people are shown them.
+/// Formats CA hashes in hexadecimal, joined by "and", for messages.
 pub(super) fn hex_list(hashes: &[[u8; 32]]) -> String {
     let hashes: Vec<String> = hashes.iter().map(hex::encode).collect();
     hashes.join(" and ")
@@ -155,10 +155,11 @@ pub fn key_hash(der: &[u8]) -> Result<[u8; 32], CertificateError> {
     Ok(Sha256::digest(certificate.public_key().raw).into())
 }
 
-/// The same of a certificate in PEM.
+/// Returns the SHA-256 of the SubjectPublicKeyInfo of a certificate in PEM.
 ///
 /// # Errors
-/// What is wrong with the certificate.
+///
+/// Fails if the certificate cannot be parsed.
 pub fn pem_key_hash(pem: &[u8]) -> Result<[u8; 32], CertificateError> {
     key_hash(&pem_der(pem)?)
 }
@@ -177,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hash_is_that_of_the_public_key() {
+    fn ca_hash_is_the_hash_of_the_public_key() {
         let key = rcgen::KeyPair::generate().expect("a key");
         let certificate = rcgen::CertificateParams::new(vec!["a".to_owned()])
             .and_then(|params| params.self_signed(&key))

@@ -10,13 +10,13 @@ use tokio::time::timeout;
 
 use super::entries;
 
-/// A process that waits for a disk or a network may not end at all.
+/// How long to wait for killed processes to exit. A process that waits for a disk or a network may never exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 struct ProcessInfo {
     pid: i32,
     parent: i32,
-    /// It is this containerd, or a shim of it.
+    /// Whether the process is the agent's containerd, or one of its shims.
     is_runtime: bool,
 }
 
@@ -75,7 +75,7 @@ fn family(all: &[ProcessInfo]) -> Vec<i32> {
     found
 }
 
-/// Kills all that belongs to the containerd in `folder`, and waits for its end.
+/// Kills all processes that belong to the containerd in `folder`, and waits for them to exit.
 pub(super) async fn end(folder: &Path) -> io::Result<()> {
     // Stopped first: a child that is started after the last look would lose its parent, and not be found again.
     let mut stopped: Vec<Process> = Vec::new();

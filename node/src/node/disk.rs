@@ -12,12 +12,12 @@ use node_core::thresholds::{Signal, Thresholds};
 
 const PERIOD: Duration = Duration::from_secs(5);
 const STAT_TIMEOUT: Duration = Duration::from_secs(5);
-/// With less than this no pod starts, whatever `--eviction-hard` says.
+/// The free disk space below which no pod starts, regardless of `--eviction-hard`.
 const MIN_FREE_BYTES: u64 = 4 << 20;
 const MIN_FREE_INODES: u64 = 64;
 const FIX: &str = "delete pods, images or files on that filesystem, or enlarge it";
 
-/// What the disk is short of, if of anything. The text stays the same while the amounts change.
+/// Returns a description of what the disk at `path` is short of, if anything. The text stays the same while the amounts change.
 pub(super) fn shortage_at(hard: &Thresholds, path: &Path) -> Option<String> {
     shortage(hard, DiskSpace::of(path).ok()?)
 }
@@ -35,7 +35,7 @@ fn shortage(hard: &Thresholds, disk: DiskSpace) -> Option<String> {
     }
 }
 
-/// Never returns.
+/// Periodically updates the health check `disk`. Never returns.
 pub(crate) async fn probe_disk(config: Arc<AgentConfig>) {
     let check = config.health.check("disk", FIX);
     let probe = || {
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_and_inodes_count_with_and_without_thresholds() {
+    fn disk_check_covers_bytes_and_inodes_with_and_without_thresholds() {
         let check = |thresholds: &str, mebibytes: u64, (free, all), expected: Option<&str>| {
             let usage = |available, total| file_util::disk_space::Usage {
                 total,

@@ -29,17 +29,17 @@ use super::registration::Registration;
 use super::status::{LocalState, RuntimeView, events};
 use super::{readiness, status};
 
-/// How often it is looked at while it is not ready, or its status cannot be written.
+/// The update interval of the node's status while the node is not ready, or the status cannot be written.
 const RETRY: Duration = Duration::from_secs(1);
 /// The least time between two updates, and their period while a new node becomes ready.
 const MIN_UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 /// For how long a node counts as new.
 const FAST_UPDATE_DURATION: Duration = Duration::from_secs(20);
-/// How long the watch may take to show a write. After that it is believed: a restore brings lower versions back.
+/// How long the watch may take to show a status write. After that the watch is trusted, since a restore brings lower versions back.
 const WATCH_DELAY: Duration = Duration::from_secs(3);
 const RUNTIME_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Keeps the status true.
+/// The task that keeps the Node's status up to date.
 #[derive(Clone)]
 pub(crate) struct Heartbeat {
     pub(crate) client: kube::Client,
@@ -47,7 +47,7 @@ pub(crate) struct Heartbeat {
     pub(crate) machine: Machine,
     pub(crate) cri: Cri,
     pub(crate) recorder: Recorder,
-    /// What the runtime can do: kept true here.
+    /// The runtime's features, which this task keeps up to date.
     pub(crate) runtime_features: runtime_features::SharedFeatures,
     pub(crate) registration: watch::Receiver<Registration>,
     pub(crate) conditions: Conditions,
@@ -55,12 +55,12 @@ pub(crate) struct Heartbeat {
     pub(crate) volume_bytes: watch::Receiver<u64>,
 }
 
-/// What is remembered from one look to the next.
+/// The state that is kept from one status update to the next.
 #[derive(Default)]
 struct Memory {
     /// The response to the last write, which the watch may not show yet.
     response: Option<Arc<Node>>,
-    /// What was last written, and when. The API may spell it differently, and others add to it.
+    /// The status that was last written, and when. The API may format it differently, and others add to it.
     written: Option<(NodeStatus, Instant)>,
     runtime: RuntimeView,
     grace: Grace,
@@ -69,7 +69,7 @@ struct Memory {
 }
 
 impl Heartbeat {
-    /// Never returns.
+    /// Updates the Node's status periodically. Never returns.
     pub(crate) async fn run(mut self) {
         let (mut memory, started) = (Memory::default(), Instant::now());
         let mut pressures = self.conditions.subscribe();
@@ -111,7 +111,7 @@ impl Heartbeat {
         }
     }
 
-    /// Whether the node is Ready, and the API knows all of its status.
+    /// Computes the Node's status and writes it if necessary. Returns whether the node is Ready and the API has all of its status.
     async fn update(
         &self,
         seen: Arc<Node>,
@@ -172,7 +172,7 @@ impl Heartbeat {
         }
     }
 
-    /// What the runtime said last stays known while it is down.
+    /// Updates `view` from the container runtime. While the runtime is down, its last answers are kept.
     async fn query_runtime(&self, view: &mut RuntimeView) {
         let cri = &self.cri;
         let asked = async {
@@ -274,7 +274,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_machine_no_longer_has_is_removed() {
+    fn status_patch_removes_what_the_machine_no_longer_has() {
         let status = |value| serde_json::from_value::<NodeStatus>(value).unwrap();
         let own = status(json!({"capacity": {"hugepages-2Mi": "0"}}));
         let stored = status(json!({"capacity": {"hugepages-2Mi": "2Mi", "hugepages-1Gi": "1Gi"}}));

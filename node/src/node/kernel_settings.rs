@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 const ROOT: &str = "/proc/sys";
-/// How often they are read.
+/// How often the node-wide sysctls are checked.
 const PERIOD: Duration = Duration::from_secs(8);
 
 const SETTINGS: [(&str, i64); 6] = [
@@ -23,7 +23,7 @@ const SETTINGS: [(&str, i64); 6] = [
     ("kernel/keys/root_maxbytes", 25_000_000),
 ];
 
-/// Sets what is set otherwise. What the kernel refuses is logged: pods run all the same.
+/// Sets the node-wide sysctls that have another value. Failures are only logged, since pods run anyway.
 pub(crate) fn apply() {
     for (name, value) in SETTINGS {
         if let Err(error) = set(Path::new(ROOT), name, value) {
@@ -32,7 +32,7 @@ pub(crate) fn apply() {
     }
 }
 
-/// Sets them again whenever somebody changes them, for ever. What the kernel refuses was logged by [`apply`].
+/// Restores the node-wide sysctls whenever somebody changes them, forever. Failures are not logged again after [`apply`] has logged them.
 pub(crate) async fn keep_running() {
     loop {
         tokio::time::sleep(PERIOD).await;
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_there_is_set() {
+    fn only_existing_sysctls_are_set() {
         let root = tempfile::tempdir().expect("a directory");
         let file = root.path().join("panic");
         std::fs::write(&file, "0\n").expect("a file");

@@ -1,5 +1,5 @@
-//! The node's Lease, by which the cluster knows that the node lives, and the check `api-server`, by which the node knows that the
-//! cluster does. The Lease is alternately renewed and read, so that a rejection or a timeout shows within 10 s.
+//! The node's Lease, which tells the cluster that the node is alive, and the check `api-server`, which tells the node that the cluster is.
+//! The Lease is alternately renewed and read, so that a rejection or a timeout shows within 10 s.
 //!
 //! Upstream: `staging/src/k8s.io/component-helpers/apimachinery/lease`.
 
@@ -22,15 +22,15 @@ use tokio::time::{sleep, timeout};
 
 use super::registration::Registration;
 
-/// Where all nodes' Leases are.
+/// The namespace of all nodes' Leases.
 const NAMESPACE: &str = "kube-node-lease";
-/// The time between two calls. Every second one is a renewal.
+/// The interval between two requests for the Lease. Every second request is a renewal.
 const PERIOD: Duration = Duration::from_secs(4);
-/// A call that takes longer fails the check, but goes on.
+/// The duration after which a Lease request fails the health check. The request itself continues.
 const SLOW_CALL_THRESHOLD: Duration = Duration::from_secs(4);
-/// Wait after a call that failed.
+/// The retry delay after a failed Lease request.
 const RETRY: Duration = Duration::from_secs(1);
-/// A master that fails for this long is left for another: it may be cut off from the rest, or have a full disk.
+/// How long a master may fail before the node switches to another. It may be cut off from the rest, or have a full disk.
 const FAIL_OVER_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
@@ -39,13 +39,13 @@ pub(crate) struct LeaseHolder {
     pub(crate) servers: Servers,
     pub(crate) name: String,
     pub(crate) registration: watch::Receiver<Registration>,
-    /// Notified of each success.
+    /// The self-fencing contact, which is updated after each successful renewal.
     pub(crate) contact: Option<Contact>,
     pub(crate) check: Check,
 }
 
 impl LeaseHolder {
-    /// Never returns. Without a Node it only reads.
+    /// Keeps renewing the node's Lease. Without a Node it only reads the Lease. Never returns.
     pub(crate) async fn run(mut self) {
         let api: Api<Lease> = Api::namespaced(self.client.clone(), NAMESPACE);
         let (mut cached_lease, mut renewed, mut failing_since) = (None, None::<Instant>, None);
@@ -133,7 +133,8 @@ impl LeaseHolder {
         }
     }
 
-    /// Masters that refuse the Lease because they cannot write cannot give the node's pods to others either.
+    /// Reads the Node to postpone self-fencing while the Lease is rejected. Masters that reject it because they cannot write cannot give
+    /// the node's pods to others either.
     async fn postpone_fencing(&self) {
         let Some(contact) = &self.contact else { return };
         let (nodes, sent_at) = (Api::<Node>::all(self.client.clone()), Instant::now());
@@ -143,7 +144,7 @@ impl LeaseHolder {
     }
 }
 
-/// The owner is set each time: after a restore the Node may have another uid.
+/// Returns the Lease as renewed now. Its owner is set each time, since after a restore the Node may have another uid.
 fn renewed(mut lease: Lease, node: &Node) -> Lease {
     let name = node.metadata.name.clone().unwrap_or_default();
     lease.metadata.name = Some(name.clone());

@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 use health::Problem;
 use node_server::healthz::STARTUP;
 
-/// Without these, pods do not run or are not reached. `proxy` stands for `proxy-…` as well.
+/// The health checks that must pass for the node to be Ready, since without them pods do not run or are not reachable. `proxy` stands for
+/// `proxy-…` as well.
 const REQUIRED_CHECKS: [&str; 5] = ["runtime", "pod-network", "routes", "proxy", "dns"];
-/// NotReady takes all the node's pods out of their Services, so what recovers within this time is not reported.
+/// How long a required check may fail before the node is reported NotReady, since that takes all the node's pods out of their Services.
 const GRACE: Duration = Duration::from_secs(5);
-/// The same for the start of an agent whose pods kept running.
+/// How long a required check may fail at the start of an agent whose pods kept running, before the node is reported NotReady.
 const STARTUP_GRACE: Duration = Duration::from_secs(20);
 /// The same for a runtime that does not respond, as on an overloaded node. With the probe's 5 s, these are the kubelet's 30 s.
 const RUNTIME_GRACE: Duration = Duration::from_secs(25);
@@ -26,7 +27,7 @@ pub(super) fn causes(problems: &[Problem]) -> Vec<String> {
     counted.map(Problem::to_string).collect()
 }
 
-/// Holds a change from Ready to NotReady back.
+/// The grace period that delays a change from Ready to NotReady.
 #[derive(Debug, Default)]
 pub(super) struct Grace {
     failing_since: Option<Instant>,
@@ -62,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_pods_need_counts() {
+    fn only_checks_that_pods_need_affect_readiness() {
         let checks = ["api-server", "disk", "dns", "dnssec", "proxy-task"];
         assert_eq!(
             causes(&checks.map(problem)),
@@ -74,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_failure_is_covered_and_a_lasting_one_is_not() {
+    fn short_failure_keeps_the_node_ready_and_a_lasting_one_does_not() {
         let (mut grace, start) = (Grace::default(), Instant::now());
         let mut at = |second, failing, check| {
             let now = start + Duration::from_secs(second);

@@ -33,24 +33,24 @@ use crate::node_key::NodeKey;
 const RETRY: Duration = Duration::from_secs(1);
 /// The Node is read this often even if its watch says nothing.
 const RESYNC_PERIOD: Duration = Duration::from_secs(30);
-/// In the cluster's settings: another value after each restore or reset.
+/// The key of the cluster setting that gets a new value after each restore or reset.
 const CLUSTER_ID: &str = "store-cluster-id";
-/// Tells a cloud controller manager which of the machine's addresses are its InternalIPs.
+/// The annotation that tells a cloud controller manager which of the machine's addresses are its InternalIPs.
 const PROVIDED_NODE_IP: &str = "alpha.kubernetes.io/provided-node-ip";
-/// Without it, Kubernetes' controller attaches no volume to the node.
+/// The annotation without which Kubernetes' controller attaches no volume to the node.
 const CONTROLLER_ATTACHES: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 /// The labels that are restored whenever somebody changes them. Most charts select nodes by them.
 const PLATFORM_LABELS: [&str; 2] = ["kubernetes.io/os", "kubernetes.io/arch"];
-/// Just after a restore the settings may still be those of the snapshot. A Node that is missing for longer was deleted.
+/// How long a Node must be missing to count as deleted. Just after a restore, the settings may still be those of the snapshot.
 const DELETED_AFTER: Duration = Duration::from_secs(60);
 
 /// Whether this machine is a node of the cluster.
 #[derive(Debug, Clone)]
 pub(crate) enum Registration {
-    /// Not yet in this run of the agent.
+    /// The node has not registered yet in this run of the agent.
     Pending,
     Registered(Arc<Node>),
-    /// By an administrator. As with a kubelet, only a restart registers again.
+    /// An administrator has deleted the Node. As with a kubelet, only a restart registers it again.
     Deleted,
 }
 
@@ -71,7 +71,8 @@ enum Step {
     Refuse,
 }
 
-/// `restored`: whether the cluster was restored since the Node was last seen.
+/// Decides the next registration step from the state and the Node in the API. `restored` says whether the cluster was restored since the
+/// Node was last seen.
 fn decide(state: &Registration, node: Option<&Node>, key: Option<&str>, restored: bool) -> Step {
     match (node.map(NodeKey::of), state) {
         (None, Registration::Pending) => Step::Create,
@@ -88,7 +89,7 @@ struct Restores {
     /// The cluster id under which the Node was last seen. Masters before 0.3 name none.
     seen_under: Option<String>,
     missing_since: Option<Instant>,
-    /// No later restore brings it back.
+    /// Whether the Node was found to be deleted, so that no later restore brings it back.
     deleted: bool,
 }
 
@@ -126,7 +127,7 @@ pub(crate) struct Registrar {
     client: Client,
     config: Arc<AgentConfig>,
     architecture: &'static str,
-    /// A master goes on when its name is taken: its API is needed to free the name.
+    /// Whether to wait instead of exiting when the node's name is taken. A master waits, since its API is needed to free the name.
     waits_for_name: bool,
     check: Check,
     public_key: OnceLock<String>,
@@ -134,7 +135,7 @@ pub(crate) struct Registrar {
     /// The uid of the Node whose labels were set in this run.
     labelled: Mutex<Option<String>>,
     pub(crate) state: watch::Sender<Registration>,
-    /// The Node as it was last seen; only its name before that.
+    /// The Node as it was last seen. Until it has been seen, this has only its name.
     pub(crate) seen: watch::Sender<Arc<Node>>,
     pub(crate) own: watch::Sender<LocalNode>,
 }
@@ -175,7 +176,8 @@ impl Registrar {
         let _ = state.wait_for(|state| state.node().is_some()).await;
     }
 
-    /// Never returns; ends the agent's run when it may not be this node, or when its Node is a new one.
+    /// Registers the node and watches its Node. Never returns; it ends the agent's run if this machine may not be that node, or if the Node
+    /// is a new object.
     pub(crate) async fn run(self: Arc<Self>, tasks: Tasks) {
         let name = &self.config.node_name;
         let changes = watcher::watch_object(self.nodes(), name).backoff(WatchBackoff::default());
@@ -206,7 +208,7 @@ impl Registrar {
         }
     }
 
-    /// How long until the next attempt.
+    /// Reports a registration attempt in the health check, and returns the delay until the next attempt.
     fn report(&self, outcome: Result<(), Error>) -> Duration {
         match outcome {
             Ok(()) => self.check.pass(),
@@ -331,7 +333,7 @@ impl Registrar {
         Ok(node)
     }
 
-    /// Brings the agent's annotations up to date, and once in a run all its labels. None if nothing had to be written.
+    /// Updates the agent's annotations on the Node, and once per run all its labels. Returns `None` if nothing had to be written.
     async fn describe(&self, node: &Node, key: Option<&str>) -> kube::Result<Option<Node>> {
         let (mut labels, mut annotations) = (self.labels(), self.annotations(key));
         let is_labelled = *self.labelled.lock() == node.uid();
@@ -369,7 +371,7 @@ impl Registrar {
             api::with_heartbeat_timeout(nodes.patch(&self.config.node_name, &params, &patch)).await;
     }
 
-    /// None: the annotation must not be there.
+    /// Returns the agent's annotations for the Node. A value of `None` means that the annotation must be absent.
     fn annotations(&self, key: Option<&str>) -> BTreeMap<&'static str, Option<String>> {
         let config = &self.config;
         let addresses: Vec<String> = config.node_ips.iter().map(ToString::to_string).collect();
@@ -426,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn what_becomes_of_a_node() {
+    fn registration_step_follows_from_the_state_and_the_owner_of_the_node() {
         let registered = || Registration::Registered(Arc::default());
         let node = |owner: Option<&str>| -> Node {
             let annotations = owner.map(|owner| json!({node_key::ANNOTATION: owner}));

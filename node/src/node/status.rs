@@ -30,33 +30,34 @@ const MAX_IMAGES: usize = 50;
 /// The most names that a status lists of one image.
 const MAX_NAMES_PER_IMAGE: usize = 5;
 
-/// What upstream's scheduler and admission of resizes look for before they give a node such a pod. Sorted.
+/// The features that the node declares, sorted. Upstream's scheduler and its admission of resizes look for them before they give a node a
+/// pod that needs them.
 const DECLARED_FEATURES: [&str; 3] = [
     "InPlacePodLevelResourcesVerticalScaling",
     "InPlacePodVerticalScalingInitContainers",
     "RestartAllContainersOnContainerExits",
 ];
 
-/// What the agent's other parts say of the node.
+/// The state that the agent's other parts contribute to the node's status.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LocalState {
     pub(super) pressures: BTreeSet<Pressure>,
-    /// What the data directory's filesystem is short of now.
+    /// A description of what the data directory's filesystem is currently short of, if anything.
     pub(super) disk_shortage: Option<String>,
     pub(super) devices: Capacities,
-    /// What local volumes have reserved of that filesystem.
+    /// The bytes that local volumes have reserved on the data directory's filesystem.
     pub(super) volume_bytes: u64,
     pub(super) is_shutting_down: bool,
 }
 
-/// What the runtime says of itself.
+/// The container runtime's state as it reports it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct RuntimeView {
     pub(super) version: cri::VersionResponse,
     pub(super) conditions: Vec<cri::RuntimeCondition>,
     pub(super) images: Vec<cri::Image>,
     pub(super) runtime_features: RuntimeFeatures,
-    /// Why it does not respond, if so.
+    /// The error, if the runtime does not respond.
     pub(super) error: Option<String>,
     /// The agent's own checks that keep the node from being Ready, with their fixes.
     pub(super) failed_checks: Vec<String>,
@@ -122,7 +123,7 @@ fn quantities(machine: &Machine, pods: u32, millis: u64, memory: u64, disk: u64)
     map
 }
 
-/// The whole status; conditions keep their times where `previous` says the same.
+/// Builds the node's whole status. Conditions that are unchanged from `previous` keep their times.
 pub(super) fn status(
     config: &AgentConfig,
     machine: &Machine,
@@ -191,7 +192,8 @@ fn addresses(config: &AgentConfig) -> Vec<NodeAddress> {
     all.map(address).collect()
 }
 
-/// Where another provider makes the pod network, the runtime's own words do not say what is missing.
+/// Adds a hint to the runtime's `NetworkReady` condition if another provider sets up the pod network, since the runtime's own message does
+/// not say what is missing.
 fn with_cni_hint(config: &AgentConfig, runtime: &RuntimeView) -> RuntimeView {
     let mut runtime = runtime.clone();
     let is_network = |c: &&mut cri::RuntimeCondition| c.r#type == "NetworkReady" && !c.status;
@@ -205,7 +207,7 @@ fn with_cni_hint(config: &AgentConfig, runtime: &RuntimeView) -> RuntimeView {
     runtime
 }
 
-/// What RuntimeClasses can name here; none if the runtime does not say.
+/// Returns the runtime handlers that RuntimeClasses can name on this node, or `None` if the runtime does not report them.
 fn handlers(runtime_features: &RuntimeFeatures) -> Option<Vec<NodeRuntimeHandler>> {
     let one = |(name, features): (&String, &HandlerFeatures)| NodeRuntimeHandler {
         name: Some(name.clone()),
@@ -259,7 +261,7 @@ fn images(images: &[cri::Image]) -> Vec<ContainerImage> {
     sorted.into_iter().take(MAX_IMAGES).map(one).collect()
 }
 
-/// Whether two statuses say the same, times aside.
+/// Returns whether two statuses are equal, ignoring their timestamps.
 pub(super) fn same(a: &NodeStatus, b: &NodeStatus) -> bool {
     let quiet = |status: &NodeStatus| {
         let mut status = status.clone();
@@ -299,7 +301,8 @@ pub(super) fn is_stored(own: &NodeStatus, stored: &NodeStatus) -> bool {
         && has_devices(&own.allocatable, &stored.allocatable)
 }
 
-/// What must change in `allocatable` to make it follow the extended resources that others put into `capacity`. None: remove it.
+/// Returns the changes to `allocatable` that make it follow the extended resources that others put into `capacity`. A value of `None`
+/// removes the resource.
 pub(super) fn extended_changes<'a>(
     own: &NodeStatus,
     stored: &'a NodeStatus,
@@ -409,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_made_of_the_status_is_noticed() {
+    fn status_changes_made_by_others_are_detected() {
         let own = build(&runtime(true), &NodeStatus::default(), 1);
         let shown_after = |change: fn(&mut NodeStatus)| {
             let mut stored = own.clone();
@@ -444,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_check_is_the_message_of_ready() {
+    fn failed_check_becomes_the_message_of_the_ready_condition() {
         let mut view = runtime(true);
         view.failed_checks = vec!["dns: down. Fix: repair it".into()];
         let status = build(&view, &NodeStatus::default(), 1);

@@ -25,7 +25,7 @@ use super::{Offline, PERIOD, keys};
 
 /// How often the files are compared with the store although nothing has changed, and failed reads and writes are tried again.
 const RESYNC_PERIOD: Duration = Duration::from_secs(15);
-/// The most that is stored in `/run`, which the container runtime needs too.
+/// The maximum number of bytes that are stored in `/run`, which the container runtime needs too.
 const MAX_VOLATILE_BYTES: usize = 16 << 20;
 const DURABLE_FOLDER: &str = "offline";
 const FIX: &str = "check --offline-key-file, and the free space in the data directory";
@@ -59,7 +59,7 @@ pub(super) fn remove_unused(config: &AgentConfig) {
     }
 }
 
-/// Runs until `stop`, and then saves a last time.
+/// Keeps the stored pods and objects saved until `stop`, and then saves them a last time.
 pub(super) async fn run(node: Offline, stop: CancellationToken) {
     let mut checkpoint = Checkpoint::new(node.clone());
     let work = async {
@@ -85,9 +85,9 @@ pub(super) async fn run(node: Offline, stop: CancellationToken) {
 
 struct Checkpoint {
     node: Offline,
-    /// None where `/run` is on a disk, which Secrets must not reach without the flag.
+    /// The directory of the stored objects. `None` if `/run` is on a disk, which Secrets must not reach without `--offline-start`.
     directory: Option<Arc<Mutex<Directory>>>,
-    /// Only with `--offline-start`.
+    /// The health check of the stored files, which exists only with `--offline-start`.
     check: Option<Check>,
     /// The pods that are in the store, by uid.
     pods: BTreeMap<String, Arc<Pod>>,
@@ -136,7 +136,7 @@ impl Checkpoint {
         outcome.ok()
     }
 
-    /// Waits for the key, which may be on a file system that is mounted late, and for an outage.
+    /// Starts the stored pods once the node is offline. It first waits for the key, which may be on a file system that is mounted late.
     async fn start_pods(&self) {
         let objects = loop {
             match self.on_files(Directory::load).await {
@@ -182,7 +182,7 @@ impl Checkpoint {
         self.saved = Some((generation, Instant::now()));
     }
 
-    /// Drops from the store what no pod needs.
+    /// Drops the objects that no pod needs from the store, and returns the rest.
     fn needed_objects(&self) -> Snapshot {
         let (store, pods) = (&self.node.store, &self.node.pods);
         let needed = self

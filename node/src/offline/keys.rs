@@ -7,10 +7,11 @@ use node_offline::Store;
 
 /// The key of the Node's labels, which the node affinity of a PersistentVolume is checked against.
 pub(super) const NODE_LABELS: &str = "node-labels";
-/// Begins the key of a pod; its uid follows.
+/// The prefix of a pod's key in the store; the pod's uid follows.
 pub(super) const PODS: &str = "pods/";
 
-/// The paths of the objects without which the pod cannot start. That of a PersistentVolume is known once its claim is stored.
+/// Returns the paths of the objects without which the pod cannot start. The path of a PersistentVolume is known only once its claim is
+/// stored.
 pub(super) fn needed_by(pod: &Pod, store: &Store) -> Vec<String> {
     let (found, namespace) = (references(pod), spec::namespace(pod));
     let path = |resource, name| format!("/api/v1/namespaces/{namespace}/{resource}/{name}");

@@ -8,10 +8,11 @@ use tokio::time::{Instant, sleep};
 
 use super::{Offline, PERIOD};
 
-/// Masters that have just returned still have the old addresses, and count the pods as not ready. They get this time to catch up.
+/// How long the node keeps its own endpoints after the masters have returned. They still have the old addresses and count the pods as not
+/// ready, and need this time to catch up.
 const HANDOVER: Duration = Duration::from_secs(30);
 
-/// Never returns.
+/// Gives Services the endpoints of this node's pods during each outage. Never returns.
 pub(super) async fn run(node: Offline) {
     loop {
         node.services.forget_local_endpoints();

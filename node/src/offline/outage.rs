@@ -9,10 +9,11 @@ use tokio::time::{Instant, sleep};
 
 use super::{Offline, PERIOD};
 
-/// Longer than an election or a failover to another master takes.
+/// How long no master must have served the node before it counts as offline. This is longer than an election or a failover to another
+/// master takes.
 const OFFLINE_AFTER: Duration = Duration::from_secs(10);
 
-/// Never returns.
+/// Monitors the contact with the masters and decides when the node is offline. Never returns.
 pub(super) async fn watch(node: Offline) {
     let (config, nodes) = (&node.config, Api::<Node>::all(node.masters.clone()));
     let set = |offline: bool| {

@@ -10,9 +10,9 @@ use std::path::Path;
 
 use super::ownership;
 
-/// The link that is renamed.
+/// The name of the symbolic link to the current content, which is replaced atomically by a rename.
 const DATA: &str = "..data";
-/// Its name before it is renamed.
+/// The temporary name of the new link before it is renamed to `..data`.
 const DATA_NEW: &str = "..data_tmp";
 
 /// One file of a volume.
@@ -21,7 +21,7 @@ pub struct File {
     pub data: Vec<u8>,
     /// Permission bits.
     pub mode: u32,
-    /// Owner, if it shall not be root.
+    /// The uid of the file's owner, if that is not root.
     pub uid: Option<i64>,
 }
 
@@ -77,7 +77,7 @@ fn fill(directory: &Path, files: &Files, group: Option<i64>) -> io::Result<()> {
     ownership::apply_fs_group(directory, group, true)
 }
 
-/// The path without `./` and doubled slashes, if it stays in the volume and hides no name of ours.
+/// Normalizes a path by removing `./` and doubled slashes. Fails if it leaves the volume or hides one of the writer's own names.
 fn cleaned(name: &str) -> io::Result<String> {
     let parts = name.split('/').filter(|part| !matches!(*part, "" | "."));
     let parts: Vec<&str> = parts.collect();
@@ -91,7 +91,7 @@ fn cleaned(name: &str) -> io::Result<String> {
     ))
 }
 
-/// The first parts of all paths: what the volume's directory shows.
+/// Returns the first component of each path, which are the names that the volume's directory shows.
 fn visible(files: &Files) -> BTreeSet<&str> {
     files
         .keys()
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_write_leaves_nothing() {
+    fn failed_atomic_write_leaves_no_files() {
         let volume = tempfile::tempdir().unwrap();
         let file = File {
             data: Vec::new(),
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn content_follows_and_nothing_is_left_over() {
+    fn atomic_write_updates_the_content_and_leaves_no_old_files() {
         let dir = tempfile::tempdir().expect("a directory");
         let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).ok();
         write(dir.path(), &files(&[("a", "1"), ("d/b", "2")]), None).expect("written");
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_stay_inside() {
+    fn paths_that_leave_the_volume_are_rejected() {
         let dir = tempfile::tempdir().expect("a directory");
         for bad in ["../x", "/etc/x", "..data", ""] {
             assert!(
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn mount_points_stay_and_what_a_crash_left_goes() {
+    fn mount_points_stay_and_leftovers_of_a_crash_are_removed() {
         let dir = tempfile::tempdir().expect("a directory");
         for name in ["keys", "..2024_01_01_00_00_00.0"] {
             std::fs::create_dir(dir.path().join(name)).expect("made");

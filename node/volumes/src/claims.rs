@@ -1,7 +1,7 @@
-//! Volumes that drivers have: found behind a pod's claim, attached, staged once on the node, published for each pod, and unpublished.
+//! Volumes that drivers provide: resolved from a pod's claim, attached, staged once on the node, published for each pod, and unpublished.
 //!
-//! Operations on one volume are serialized. What a driver was asked goes on to its end though the pod ends meanwhile, and is recorded
-//! before it begins: so whatever happens, it is known what to unpublish. A driver that hangs holds up the pods that use it, no others.
+//! Operations on one volume are serialized. A call to a driver runs to completion even if the pod ends meanwhile, and is recorded before it
+//! begins, so it is always known what to unpublish. A driver that hangs blocks only the pods that use it.
 //!
 //! Upstream: `pkg/kubelet/volumemanager/reconciler`, `pkg/volume/util/operationexecutor`.
 
@@ -48,7 +48,7 @@ pub(super) use source::{LOCAL_PATH, NFS};
 pub use usage::Published;
 pub(super) use volume_data::VolumePaths;
 
-/// When a driver that did not do what a running pod asked for is asked again.
+/// The retry delay after a driver failed a call for a running pod's volume.
 const RETRY: SignedDuration = SignedDuration::from_secs(30);
 
 /// Mounts and unmounts the volumes that drivers provide.
@@ -80,7 +80,7 @@ impl VolumeLocks {
     }
 }
 
-/// Makes a volume ready that a driver has, or reconciles one that is.
+/// Sets up a volume that a driver provides, or reconciles it if the pod already has it.
 pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     let claims = &request.volumes.claims;
     let (pod, volume) = (request.pod, request.volume);
@@ -112,7 +112,7 @@ impl Claims {
         record.is_some_and(|record| record.volume_data.published)
     }
 
-    /// A volume that the pod does not have yet.
+    /// Mounts a volume that the pod does not have yet.
     async fn mount_volume(
         self: &Arc<Self>,
         pod: &Pod,
@@ -171,7 +171,8 @@ impl Claims {
         Ok(self.ready(pod, &record))
     }
 
-    /// A volume that the pod has, also if the driver does not do now what it should: a running pod goes on.
+    /// Reconciles a volume that the pod already has. The volume counts as ready even if the driver fails now, so that a running pod
+    /// continues.
     async fn reconcile(
         self: &Arc<Self>,
         pod: &Pod,
@@ -292,7 +293,7 @@ impl Claims {
         node.metadata.name.clone().unwrap_or_default()
     }
 
-    /// What the driver's object says, once it is known whether there is one.
+    /// Returns the settings of the driver's CSIDriver object, once it is known whether there is one.
     async fn policy(&self, source: &Source) -> Result<Policy, Failure> {
         // The agent's own drivers wait for no master.
         if !source.is_plugin || source.driver == super::LOCAL {

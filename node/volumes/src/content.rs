@@ -19,7 +19,7 @@ use crate::request::Request;
 /// Permission bits of a volume's files unless the pod says otherwise.
 const DEFAULT_MODE: i32 = 0o644;
 
-/// The most that a volume's files hold together. An object has about 1 MiB, but a pod can name one key thousands of times.
+/// The maximum total size of a volume's files, in MiB. An object has about 1 MiB, but a pod can name one key thousands of times.
 const MAX_MIB: usize = 32;
 
 /// Counts the bytes of files as they are made.
@@ -185,7 +185,7 @@ fn common_user(pod: &Pod) -> Option<i64> {
     users.all(|u| u == Some(first)).then_some(first)
 }
 
-/// Picks items, or everything where no items are named.
+/// Builds a volume's files from the keys of `data` that `items` names, or from all keys if there are no items.
 fn pick(
     data: &BTreeMap<String, Vec<u8>>,
     items: &[KeyToPath],
@@ -324,7 +324,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn items_modes_and_what_is_missing() {
+    fn content_files_follow_items_and_modes_and_handle_missing_sources() {
         let map: ConfigMap =
             serde_json::from_value(json!({"data": {"a": "1", "b": "2"}})).expect("a map");
         let sources = Sources {

@@ -1,6 +1,7 @@
-//! What a volume driver does on a node: CSI's node service in the agent's own types, and the drivers that are here now.
+//! The interface of a volume driver on a node (CSI's node service in the agent's own types), and the registry of the drivers that are
+//! present.
 //!
-//! A plugin behind a socket and a driver inside the agent are used in the same way. It must not know pods, claims or the API.
+//! A plugin behind a socket and a driver inside the agent are used in the same way. This module must not know pods, claims or the API.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,23 +13,23 @@ use tokio::sync::watch;
 /// A driver's response or error: CSI gives errors the codes of gRPC.
 pub type Result<T> = std::result::Result<T, tonic::Status>;
 
-/// Texts by name, as CSI hands them around without reading them.
+/// A map of strings that CSI passes around without interpreting them.
 pub type Context = BTreeMap<String, String>;
 
-/// What a driver does beyond publishing volumes.
+/// The optional capabilities of a driver, beyond publishing volumes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Capabilities {
-    /// A volume is staged once on the node before it is published to pods.
+    /// Whether a volume is staged once on the node before it is published to pods.
     pub stage: bool,
-    /// It reports how full a volume is.
+    /// Whether the driver reports how full a volume is.
     pub usage: bool,
-    /// It reports whether a volume is healthy.
+    /// Whether the driver reports the health of a volume.
     pub condition: bool,
-    /// A volume that has grown needs work on the node.
+    /// Whether an expanded volume also needs expansion on the node.
     pub expand: bool,
-    /// It distinguishes one pod that writes from several pods of one node.
+    /// Whether the driver distinguishes a single writing pod from several pods on one node.
     pub(crate) single_writer: bool,
-    /// It gives the files to the pod's group itself.
+    /// Whether the driver itself applies the pod's `fsGroup` to the files.
     pub(crate) mount_group: bool,
 }
 
@@ -36,20 +37,20 @@ pub struct Capabilities {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeInfo {
     pub(crate) node_id: String,
-    /// How many volumes may be here at once, if that is limited.
+    /// The maximum number of the driver's volumes on this node, if there is a limit.
     pub(crate) max_volumes: Option<i32>,
-    /// Labels of the part of the world whose volumes this node reaches.
+    /// The topology labels that describe which volumes this node can reach.
     pub topology: Context,
 }
 
-/// In which form a volume reaches a container.
+/// The form in which a volume reaches a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AccessType {
     /// A device.
     Block,
     /// A mounted file system.
     Mount {
-        /// Its type; empty for the driver's own choice.
+        /// The type of the file system; empty for the driver's default.
         fs_type: String,
         flags: Vec<String>,
         /// The group that shall own the files, for a driver that has `mount_group`.
@@ -57,7 +58,7 @@ pub enum AccessType {
     },
 }
 
-/// Who may use a volume at once; the first access mode of the PersistentVolume.
+/// The access mode of a volume: the first access mode of its PersistentVolume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(clippy::enum_variant_names, reason = "Kubernetes' names")]
 pub enum AccessMode {
@@ -74,16 +75,16 @@ pub struct VolumeUse {
     pub handle: String,
     pub(crate) access_type: AccessType,
     pub mode: AccessMode,
-    /// `volumeAttributes`; when publishing also what the CSIDriver object wants to know of the pod.
+    /// The volume context: `volumeAttributes` and, when publishing, the information about the pod that the CSIDriver object requests.
     pub context: Context,
-    /// What the controller answered when it attached the volume.
+    /// The publish context that the controller returned when it attached the volume.
     pub(crate) publish_context: Context,
     /// The secret's data for this one call.
     pub secrets: Context,
 }
 
 impl VolumeUse {
-    /// One more option for mounting; a device has none.
+    /// Adds a mount option. A block device has none.
     pub(crate) fn add_flag(&mut self, flag: String) {
         if let AccessType::Mount { flags, .. } = &mut self.access_type {
             flags.push(flag);
@@ -96,7 +97,7 @@ impl VolumeUse {
 pub struct Target {
     /// Where the volume was staged, if the driver stages.
     pub(crate) staging: Option<PathBuf>,
-    /// What the driver makes: a mounted directory, or for `AccessType::Block` a device. Its parent exists.
+    /// The path that the driver creates: a mounted directory, or a device for `AccessType::Block`. Its parent exists.
     pub path: PathBuf,
     pub read_only: bool,
 }
@@ -109,22 +110,22 @@ pub struct Amount {
     pub available: i64,
 }
 
-/// How a volume fares.
+/// The usage and health of a volume.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Usage {
     pub bytes: Option<Amount>,
     pub inodes: Option<Amount>,
-    /// What is wrong with the volume; an empty text is none. Only of a driver that has `condition`.
+    /// The message about the volume's condition; empty if it is healthy. Only a driver with the capability `condition` reports it.
     pub condition_message: Option<String>,
 }
 
-/// A driver on this node. Every call may come again after a crash or a timeout, and then changes nothing.
+/// A volume driver on this node. Every call must be idempotent, since it may be repeated after a crash or a timeout.
 #[async_trait]
 pub trait Driver: Send + Sync {
-    /// How the driver names this node.
+    /// Returns the driver's information about this node.
     async fn info(&self) -> Result<NodeInfo>;
 
-    /// What it can do.
+    /// Returns the driver's optional capabilities.
     async fn capabilities(&self) -> Result<Capabilities>;
 
     /// Makes the volume usable on this node, at the directory `staging`, which exists.
@@ -139,7 +140,7 @@ pub trait Driver: Send + Sync {
     /// Undoes `publish`, and removes `path`.
     async fn unpublish(&self, handle: &str, path: &Path) -> Result<()>;
 
-    /// Lets the file system or the device at `target` have at least `bytes`; returns what it has now, 0 if that is not known.
+    /// Expands the file system or the device at `target` to at least `bytes`. Returns its new size, or 0 if that is not known.
     async fn expand(&self, volume: &VolumeUse, target: &Target, bytes: i64) -> Result<i64>;
 
     /// How full and how healthy the volume at `target` is.
@@ -156,7 +157,7 @@ pub struct Drivers {
 }
 
 impl Drivers {
-    /// The driver, if it is here.
+    /// Returns the driver with this name, if it is on this node.
     pub fn get(&self, name: &str) -> Option<Arc<dyn Driver>> {
         self.by_name.borrow().get(name).cloned()
     }
@@ -176,7 +177,7 @@ impl Drivers {
         });
     }
 
-    /// What is here, now and after every change.
+    /// Returns a receiver of the drivers on this node, which is updated with every change.
     pub fn watch(&self) -> watch::Receiver<DriversByName> {
         self.by_name.subscribe()
     }

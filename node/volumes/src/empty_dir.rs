@@ -15,17 +15,17 @@ use crate::request::Request;
 
 const HUGE_PAGES: &str = "HugePages";
 
-/// What an emptyDir is made of.
+/// The storage medium of an emptyDir.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Medium {
     Disk,
-    /// At most so many bytes.
+    /// A tmpfs, with its size limit in bytes.
     Memory(Option<i64>),
-    /// Pages of so many bytes.
+    /// Huge pages, with the page size in bytes.
     HugePages(i64),
 }
 
-/// Decides by the volume and by what its pod may use, on a node that gives all pods so much memory. Pure.
+/// Chooses an emptyDir's medium and size from the volume, its pod's limits, and the memory that the node gives all pods. Pure.
 fn medium(
     pod: &Pod,
     source: &EmptyDirVolumeSource,
@@ -52,7 +52,7 @@ pub(super) fn tmpfs_size(pod: &Pod, own_bytes: i64, node_memory_bytes: i64) -> O
     limits.into_iter().filter(|bytes| *bytes > 0).min()
 }
 
-/// Bytes of a page: the medium's, or those that the pod asks for, if it asks for one size only.
+/// Returns the huge page size in bytes: the one that the medium names, or else the one that the pod requests, if it requests only one size.
 fn page_size(pod: &Pod, medium: &str) -> Result<i64, OperationError> {
     let whole = pod.spec.as_ref().and_then(|s| s.resources.as_ref());
     let containers = spec::all_containers(pod).filter_map(|c| c.resources.as_ref());
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn media_and_sizes() {
+    fn empty_dir_medium_and_size_follow_the_volume_and_the_pod_limits() {
         let check = |volume: Value, resources: Value, expect: Result<Medium, &str>| {
             let containers = json!([{"name": "c", "resources": resources}]);
             let pod: Pod =

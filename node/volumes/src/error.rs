@@ -22,7 +22,7 @@ pub enum OperationError {
     Task(#[from] tokio::task::JoinError),
     #[error(transparent)]
     FieldRef(#[from] FieldRefError),
-    /// Of a CSI driver or the container runtime.
+    /// A gRPC error from a CSI driver or the container runtime.
     #[error("{}", describe(.0))]
     Rpc(#[source] Box<Status>),
     #[error("no volume plugin matched")]
@@ -91,9 +91,9 @@ pub struct VolumeError {
 /// A [`VolumeError`] that may still need the volume's name.
 #[derive(Debug)]
 pub(super) enum Failure {
-    /// Reported under the pod's own name for the volume.
+    /// A setup error, which is reported under the volume's name in the pod.
     SetUp(OperationError),
-    /// Reported as it is.
+    /// A failure with a complete reason and message, which is reported unchanged.
     Other {
         reason: &'static str,
         message: String,

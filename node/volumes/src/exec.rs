@@ -9,10 +9,10 @@ use tonic::Status;
 
 use super::driver::Result;
 
-/// How much of a complaint is passed on, in bytes.
+/// The maximum length of a program's error message that is passed on, in bytes.
 const MAX_COMPLAINT_BYTES: usize = 600;
 
-/// Each program, and the packages that bring it: of Debian and Ubuntu, of others.
+/// Each program, with the package that provides it on Debian and Ubuntu, and on other distributions.
 const PACKAGES: [(&str, &str, &str); 10] = [
     ("blkid", "util-linux", "util-linux"),
     ("e2fsck", "e2fsprogs", "e2fsprogs"),
@@ -43,12 +43,13 @@ pub(super) fn run(program: &str, arguments: &[&str]) -> Result<String> {
     }
 }
 
-/// The exit code, and what was printed; the complaint where it is not 0.
+/// Runs a program, and returns its exit code with its output, or with its error message if the code is not 0.
 pub(super) fn outcome(program: &str, arguments: &[&str]) -> Result<(i32, String)> {
     end(program, &mut command(program, arguments)?)
 }
 
-/// The same of a program that keeps the file open, and thus its lock: if it outlives the agent, the next one finds it locked.
+/// Runs a program like `outcome`, but has it keep `file` open, and thus the file's lock. If the program outlives the agent, the next agent
+/// finds the file locked.
 pub(super) fn outcome_with(
     file: &File,
     program: &str,
@@ -78,7 +79,7 @@ fn end(program: &str, command: &mut Command) -> Result<(i32, String)> {
     ))
 }
 
-/// What a program that failed said, in one line.
+/// Formats the error message of a program that failed as one line.
 pub(super) fn complaint(program: &str, ended: &str, message: &str) -> String {
     let mut message = message.trim().replace('\n', " ");
     node_io::truncate(&mut message, MAX_COMPLAINT_BYTES);
@@ -102,7 +103,7 @@ fn missing(program: &str) -> Status {
     Status::failed_precondition(format!("{program} is missing on this node{fix}"))
 }
 
-/// Does what may take a while away from the threads that must not wait.
+/// Runs blocking work on a thread where it does not stall the async runtime.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
@@ -110,7 +111,7 @@ pub(super) async fn blocking<T: Send + 'static>(
     done.unwrap_or_else(|error| Err(Status::internal(error.to_string())))
 }
 
-/// A path as programs take it.
+/// Converts a path to a string for use as a program's argument.
 pub(super) fn text(path: &Path) -> Result<&str> {
     let message = || Status::invalid_argument(format!("{}: not UTF-8", path.display()));
     path.to_str().ok_or_else(message)
@@ -121,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_missing_is_named_with_what_brings_it() {
+    fn missing_program_error_names_the_package_that_provides_it() {
         let check = |program: &str, expect: &str| {
             let message = missing(program);
             assert_eq!(message.message(), expect);
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_complaint_is_one_line_that_names_the_program_once() {
+    fn program_error_is_one_line_that_names_the_program_once() {
         let check = |message: &str, expect: &str| {
             assert_eq!(complaint("mount", "exit status: 32", message), expect);
         };

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn types() {
+    fn host_path_is_checked_against_its_type() {
         let dir = tempfile::tempdir().expect("a directory");
         let check = |name: &str, kind: &str| {
             let path = dir.path().join(name).display().to_string();

@@ -1,9 +1,9 @@
 //! Image volumes (KEP-4639): the files of an image, read-only, in containers of a pod.
 //!
-//! Kubernetes leaves them to the runtime. containerd can mount them only since 2.1, but all its versions have a service for snapshots
-//! beside CRI: the agent asks for a read-only view of the image, which holds the image's layers as long as it exists, and mounts it
-//! below the pod's directory, at `image-volumes/VOLUME/SNAPSHOTTER/IMAGE`. These names are all that is remembered: after a restart of
-//! the agent they say what is mounted, and which views to remove when the pod is gone. Whatever else the runtime is mounts images itself.
+//! Kubernetes leaves them to the runtime. containerd can mount them only since 2.1, but all its versions have a snapshot service beside
+//! CRI. The agent requests a read-only view of the image, which holds the image's layers as long as it exists, and mounts it below the
+//! pod's directory, at `image-volumes/VOLUME/SNAPSHOTTER/IMAGE`. These names are the only state: after a restart of the agent they say what
+//! is mounted, and which views to remove when the pod is gone. Any other runtime mounts images itself.
 //!
 //! Upstream: `pkg/volume/image`.
 
@@ -23,17 +23,17 @@ pub use mount::is_read_only_overlay;
 
 /// The runtime whose snapshots the agent knows how to mount.
 const CONTAINERD: &str = "containerd";
-/// Its choice unless it is configured otherwise.
+/// containerd's default snapshotter.
 const DEFAULT_SNAPSHOTTER: &str = "overlayfs";
-/// Where a pod's images are, in the pod's directory.
+/// The directory in a pod's directory below which its image volumes are mounted.
 const DIRECTORY: &str = "image-volumes";
 
-/// An image as containers can have it.
+/// The way in which an image volume is provided to containers.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ImageSource {
-    /// It is mounted on the node.
+    /// The agent has mounted the image on the node at this path.
     Mounted(PathBuf),
-    /// The runtime mounts it.
+    /// The runtime mounts the image itself.
     Runtime(Box<cri::ImageSpec>),
 }
 
@@ -45,7 +45,7 @@ pub struct ImageVolume<'a> {
     pub image: &'a cri::Image,
     /// The image's name in the pod.
     pub reference: &'a str,
-    /// Whether the pod has user ids of its own, with which only the runtime can show an image.
+    /// Whether the pod has its own user namespace, in which case only the runtime can mount an image for it.
     pub own_users: bool,
 }
 
@@ -53,12 +53,12 @@ pub struct ImageVolume<'a> {
 pub struct ImageVolumes {
     pods_dir: PathBuf,
     cri: Cri,
-    /// None if the runtime is not containerd.
+    /// containerd's snapshotter, or `None` if the runtime is not containerd.
     snapshotter: Option<String>,
 }
 
 impl ImageVolumes {
-    /// Images of pods with a directory below `pods_dir`. `status` is the runtime's verbose status.
+    /// Creates the manager of image volumes for pods with a directory below `pods_dir`. `status` is the runtime's verbose status.
     pub fn new(
         pods_dir: &Path,
         cri: &Cri,
@@ -73,7 +73,7 @@ impl ImageVolumes {
         }
     }
 
-    /// The same with the snapshotter of the agent's own containerd, which version 2 does not name in its status.
+    /// Sets the snapshotter of the agent's own containerd, which containerd 2 does not name in its status.
     pub fn with_snapshotter(mut self, own: Option<&str>) -> ImageVolumes {
         self.snapshotter = own.map(str::to_owned).or(self.snapshotter);
         self
@@ -155,7 +155,7 @@ fn views(directory: &Path) -> Vec<(String, String, String)> {
     found
 }
 
-/// What containerd unpacks images with. Before 2.0 it says that in CRI's status.
+/// Returns the snapshotter with which containerd unpacks images. Before 2.0, containerd reports it in CRI's status.
 fn snapshotter(status: &cri::StatusResponse) -> String {
     let config = status.info.get("config").map(String::as_str);
     let config: Value = serde_json::from_str(config.unwrap_or_default()).unwrap_or_default();
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_killed_agent_had_is_found_by_its_path() {
+    fn image_views_of_a_killed_agent_are_found_by_their_paths() {
         let directory = tempfile::tempdir().expect("a directory");
         let at = directory.path();
         assert_eq!(views(&at.join("none")), []);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn containerd_says_how_it_unpacks() {
+    fn snapshotter_is_read_from_the_status_of_containerd() {
         let check = |config: Option<&str>, expect: &str| {
             let info = config.map(|c| ("config".to_string(), c.to_string()));
             let status = cri::StatusResponse {

@@ -1,7 +1,7 @@
-//! The directory of pods' volumes and of what drivers of volumes and devices leave on the node: what a kubelet calls its root.
+//! The agent's equivalent of the kubelet's root directory, which holds pods' volumes and the files of volume and device drivers.
 //!
-//! Drivers run in pods that mount `/var/lib/kubelet` from their node and know no other path. So that path leads to this agent's own
-//! directory, unless something else has it. Must not know what the directories are used for.
+//! Drivers run in pods that mount `/var/lib/kubelet` from their node and know no other path. So that path is linked to this agent's own
+//! directory, unless something else uses it. This module must not know what the directories are used for.
 
 mod link;
 
@@ -15,7 +15,7 @@ use health::Health;
 
 use link::LinkError;
 
-/// Where drivers look for a kubelet.
+/// The path at which drivers expect the kubelet's directory.
 const WELL_KNOWN: &str = "/var/lib/kubelet";
 const LINK_PERIOD: Duration = Duration::from_secs(10);
 const DIRECTORY: &str = "kubelet";
@@ -33,7 +33,7 @@ pub struct KubeletDir {
 }
 
 impl KubeletDir {
-    /// Makes the directories below `agent_dir`, and leads the well-known path there.
+    /// Creates the directories below `agent_dir`, and links `/var/lib/kubelet` to them.
     pub(super) fn open(agent_dir: &Path) -> io::Result<KubeletDir> {
         std::fs::create_dir_all(agent_dir)?;
         // The kernel's table of mounts has no links.
@@ -51,7 +51,7 @@ impl KubeletDir {
         Ok(kubelet_dir)
     }
 
-    /// Keeps the well-known path leading here, and fails the check `kubelet-directory` while it does not. Never returns.
+    /// Keeps `/var/lib/kubelet` linked to this directory, and fails the check `kubelet-directory` while it is not. Never returns.
     pub async fn keep_linked(self, health: Health) {
         let check = health.check("kubelet-directory", "see docs/nodes.md");
         let mut has_warned = false;
@@ -74,7 +74,7 @@ impl KubeletDir {
         }
     }
 
-    /// One that leads nowhere else.
+    /// Returns a kubelet directory at `root`, without creating or linking anything.
     pub fn at(root: &Path) -> KubeletDir {
         KubeletDir { root: root.into() }
     }
@@ -87,7 +87,7 @@ impl KubeletDir {
         self.root.join(PLUGINS)
     }
 
-    /// Where plugins make themselves known.
+    /// Returns the directory in which plugins put their registration sockets.
     pub fn registry(&self) -> PathBuf {
         self.root.join(REGISTRY)
     }
@@ -101,7 +101,8 @@ impl KubeletDir {
         self.root.join(POD_RESOURCES)
     }
 
-    /// The socket that a driver names, and the root under which that driver knows ours.
+    /// Resolves a driver's endpoint. Returns the socket's path for the agent, and the path under which that driver knows the kubelet
+    /// directory.
     pub fn resolve(&self, endpoint: &str) -> (PathBuf, PathBuf) {
         let path = Path::new(endpoint.strip_prefix("unix://").unwrap_or(endpoint));
         match path.strip_prefix(WELL_KNOWN) {
@@ -110,7 +111,8 @@ impl KubeletDir {
         }
     }
 
-    /// A path of ours for pods that mount the kubelet's directory: below the well-known path, if that leads here.
+    /// Translates one of the agent's paths for pods that mount the kubelet's directory: it is below `/var/lib/kubelet` if that is linked to
+    /// the agent's directory.
     pub(super) fn as_pods_see(&self, path: &Path) -> PathBuf {
         let well_known = Path::new(WELL_KNOWN);
         match well_known.join(PLUGINS).canonicalize() {
@@ -119,7 +121,7 @@ impl KubeletDir {
         }
     }
 
-    /// A path of ours as a driver knows it that has `root` for ours.
+    /// Translates one of the agent's paths for a driver that sees the kubelet directory at `root`.
     pub(super) fn shown(&self, path: &Path, root: &Path) -> PathBuf {
         match path.strip_prefix(&self.root) {
             Ok(rest) => root.join(rest),
@@ -133,8 +135,8 @@ pub fn leave(agent_dir: &Path) -> io::Result<()> {
     link::remove(Path::new(WELL_KNOWN), agent_dir)
 }
 
-/// The first release has its pods in the agent's directory itself. They stay there: that version knows their mounts by this path, and
-/// after a downgrade it would delete through mounts that it does not know.
+/// Creates the kubelet directory and returns its path. The first release has its pods in the agent's directory itself, and they stay there:
+/// that version knows their mounts by this path, and after a downgrade it would delete through mounts that it does not know.
 fn make_root(agent_dir: &Path) -> io::Result<PathBuf> {
     let root = agent_dir.join(DIRECTORY);
     if !root.exists() && agent_dir.join(PODS).is_dir() {
@@ -163,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn drivers_are_answered_in_their_own_paths() {
+    fn paths_are_translated_to_those_that_the_driver_sees() {
         let kubelet_dir = KubeletDir {
             root: "/data/agent/kubelet".into(),
         };

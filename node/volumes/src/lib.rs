@@ -77,10 +77,10 @@ pub(crate) use tokens::Tokens;
 /// The usual reason of events about volumes that are not ready.
 const FAILED_MOUNT: &str = "FailedMount";
 
-/// A volume as containers can have it.
+/// A volume that is ready to be mounted into containers.
 #[derive(Debug, Clone, Default)]
 struct Ready {
-    /// Where it is on the node.
+    /// The volume's path on the node.
     path: PathBuf,
     /// The name of the PersistentVolume, if the volume is a claim.
     persistent_volume: Option<String>,
@@ -88,9 +88,9 @@ struct Ready {
     read_only: bool,
     /// Whether the runtime must leave the SELinux labels of its files alone.
     keeps_labels: bool,
-    /// A group that containers need to have.
+    /// A supplemental group that containers need for this volume.
     group: Option<i64>,
-    /// When it must be refreshed.
+    /// When the volume must be refreshed.
     refresh_at: Option<Timestamp>,
 }
 
@@ -101,15 +101,15 @@ pub struct Mounted {
     pub paths: BTreeMap<String, PathBuf>,
     /// The name of the PersistentVolume of each volume that is a claim.
     pub persistent_volumes: BTreeMap<String, String>,
-    /// Those that are devices, and no directories or files.
+    /// The names of the volumes that are block devices, and not directories or files.
     pub devices: BTreeSet<String>,
-    /// Those that no container may write to.
+    /// The names of the volumes that no container may write to.
     pub read_only: BTreeSet<String>,
-    /// Those whose files keep their SELinux labels, since they are the host's, a server's, or read-only.
+    /// The names of the volumes whose files keep their SELinux labels, since they are the host's, a server's, or read-only.
     pub keep_labels: BTreeSet<String>,
     /// Groups that containers have because of their volumes.
     pub groups: BTreeSet<i64>,
-    /// When one of them must be renewed.
+    /// The earliest time at which one of the volumes must be refreshed.
     pub refresh_at: Option<Timestamp>,
 }
 
@@ -160,7 +160,7 @@ impl Volumes {
         })
     }
 
-    /// Looks after drivers and what they have on this node until `stop`.
+    /// Runs the background tasks for drivers and their volumes on this node until `stop`.
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         join3(
             self.claims.clone().report_volumes_in_use(stop.clone()),
@@ -194,7 +194,7 @@ impl Volumes {
         &self.pods_dir
     }
 
-    /// The directory of everything of a pod.
+    /// Returns the pod's directory, which holds all its files on the node.
     pub fn pod_dir(&self, uid: &str) -> PathBuf {
         self.pods_dir.join(uid)
     }
@@ -210,7 +210,7 @@ impl Volumes {
             .collect()
     }
 
-    /// Sets up all volumes that a container has, or brings their content up to date. None waits for another.
+    /// Sets up all volumes that the pod's containers use, or brings their content up to date. The volumes are handled concurrently.
     pub async fn set_up(
         &self,
         pod: &Pod,
@@ -256,7 +256,8 @@ impl Volumes {
         Ok(mounted)
     }
 
-    /// Tears down all volumes of the pod. Whatever is still mounted then keeps its data: nothing is removed behind a mount.
+    /// Tears down all volumes of the pod. Anything that is still mounted afterwards keeps its data, since nothing is removed behind a mount
+    /// point.
     pub async fn tear_down(&self, uid: &str) -> Result<(), OperationError> {
         self.tokens.forget(uid);
         let directory = self.pod_dir(uid);

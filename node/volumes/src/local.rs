@@ -1,9 +1,9 @@
-//! Local volumes: the claims of pods that need a disk and no storage system, kept by this agent in directories (`roots`).
+//! Local volumes: for claims that need a disk and no storage system, kept by this agent in directories (`roots`).
 //!
 //! Each is a file of the claim's full size with a file system in it, behind a loop device; or a directory, where project quotas are
-//! switched on for the disk. Either way a volume that is full hurts nobody else, and what a claim was promised is there. The leader has
-//! volumes made, grown and deleted (`server/volumes.rs`); pods get them through the trait `Driver`, as any plugin's
-//! (`local/driver.rs`). All of it may be asked for twice, and after a crash.
+//! switched on for the disk. Either way, a full volume affects no other, and the space that a claim was promised is available. The leader
+//! has volumes created, expanded and deleted (`server/volumes.rs`); pods get them through the trait `Driver`, like those of any plugin
+//! (`local/driver.rs`). Every operation may be repeated, also after a crash.
 
 mod capacity;
 mod deleted;
@@ -47,43 +47,43 @@ pub use roots::{outside_volumes, remove_kept_volumes};
 /// The driver's name, in StorageClasses as the provisioner.
 pub const NAME: &str = "local.xebec.io";
 const DIRECTORY: &str = "storage";
-/// What is in a volume's folder: a file with a file system, or else a directory with a quota.
+/// The name of the image file with a file system in a volume's folder. A volume with a quota has a directory instead.
 const IMAGE: &str = "image";
 const DATA: &str = "data";
 
-/// A volume that is to be there.
+/// A request to create a local volume.
 #[derive(Debug, Clone)]
 pub struct VolumeRequest {
-    /// Its name, for ever.
+    /// The volume's permanent name.
     pub handle: String,
     pub bytes: u64,
-    /// Empty: what suits this node.
+    /// The file system type; if empty, one that suits this node is chosen.
     pub fs_type: String,
-    /// A raw device, without a file system.
+    /// Whether the volume is a raw block device, without a file system.
     pub block: bool,
     /// `NAMESPACE/NAME` of the claim.
     pub claim: String,
 }
 
-/// A volume that is there.
+/// A local volume that has been provisioned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProvisionedVolume {
-    /// How large it is: at least as large as was asked for.
+    /// The volume's size in bytes, which is at least the requested size.
     pub bytes: u64,
-    /// None: a raw device.
+    /// The file system type, or `None` for a raw device.
     pub fs_type: Option<String>,
-    /// Where its data is on this node.
+    /// The path of the volume's data on this node.
     pub path: PathBuf,
-    /// Whether pods can use all of it now, or only after it has been remounted.
+    /// Whether pods can use the volume's full size now, and not only after it has been remounted.
     pub ready: bool,
 }
 
 /// The volumes of this node. Cheap to clone.
 #[derive(Clone)]
 pub struct LocalVolumes {
-    /// Where new volumes are made.
+    /// The directory in which new volumes are created.
     current: Arc<Node>,
-    /// Where they were made before.
+    /// The directories in which volumes were created earlier.
     earlier: Arc<[Arc<Node>]>,
 }
 
@@ -96,20 +96,20 @@ struct Node {
     is_on_node_fs: bool,
     /// The bytes of ephemeral storage that the node's pods request.
     requested: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
-    /// Of the disk on which the folders are stored.
+    /// The project quotas of the disk on which the volumes' folders are stored, if they are enabled.
     quotas: Option<Quotas>,
     next_project: AtomicU32,
-    /// Held from when the free space is looked at until it is taken.
+    /// The lock that is held from checking the free space until it is allocated.
     space: Mutex<()>,
-    /// Held while somebody works on a volume.
+    /// One lock per volume, which is held during an operation on that volume.
     busy: Mutex<HashMap<String, Arc<Mutex<()>>>>,
-    /// The capacity has changed.
+    /// Notified when the capacity has changed.
     changed: Arc<Notify>,
     kept: Arc<Kept>,
 }
 
 impl LocalVolumes {
-    /// Takes over what earlier agents have left, and clears away what they left undone.
+    /// Opens the local volumes that earlier agents have left, and cleans up their unfinished operations.
     pub async fn open(config: &AgentConfig) -> Result<LocalVolumes> {
         let keep = Reserved {
             eviction: config.kubelet.eviction_hard.clone(),
@@ -145,7 +145,7 @@ impl LocalVolumes {
         Ok(LocalVolumes { current, earlier })
     }
 
-    /// New volumes leave pods the bytes of ephemeral storage that `requested` returns.
+    /// Makes new volumes leave free the bytes of ephemeral storage that pods request, which `requested` returns.
     pub fn leave_to_pods(&self, requested: impl Fn() -> u64 + Send + Sync + 'static) {
         if self.current.is_on_node_fs {
             self.current.requested.get_or_init(|| Box::new(requested));
@@ -158,7 +158,7 @@ impl LocalVolumes {
         self.work(&handle, move |node| node.create(&request)).await
     }
 
-    /// Lets the volume have at least `bytes`, also while pods use it.
+    /// Expands the volume to at least `bytes`, even while pods use it.
     pub async fn expand(&self, handle: &str, bytes: u64) -> Result<ProvisionedVolume> {
         let own = handle.to_string();
         self.work(handle, move |node| node.expand(&own, bytes))
@@ -171,13 +171,13 @@ impl LocalVolumes {
         self.work(handle, move |node| node.delete(&own)).await
     }
 
-    /// In the order of `roots::open`.
+    /// Returns the volume directories, in the order of `roots::open`.
     fn nodes(&self) -> impl Iterator<Item = &Node> {
         let all = [&self.current].into_iter().chain(&*self.earlier);
         all.map(Arc::as_ref)
     }
 
-    /// Works on one volume, away from the threads that must not wait; one after the other.
+    /// Runs blocking `work` on one volume, off the async runtime. Operations on the same volume run one after another.
     async fn work<T: Send + 'static>(
         &self,
         handle: &str,
@@ -279,7 +279,7 @@ impl Node {
         self.made(handle, description, true)
     }
 
-    /// What a new volume will be.
+    /// Decides the description of a new volume: its size, its file system, and whether it uses a quota.
     fn plan(&self, request: &VolumeRequest) -> Result<Description> {
         let (requested_type, claim) = (request.fs_type.as_str(), request.claim.clone());
         let suits =
@@ -381,7 +381,8 @@ impl Node {
         })
     }
 
-    /// Lets a volume that is in use have all of its image. Any other gets it when it is mounted.
+    /// Grows the loop device and file system of a volume that is in use to the size of its image. Any other volume grows when it is
+    /// mounted.
     fn fill(&self, image: &Path, description: &Description) -> Result<()> {
         let Some(device) = loop_device::of(image) else {
             return Ok(());
@@ -434,14 +435,14 @@ impl Node {
         Ok(())
     }
 
-    /// Lets the file have all its blocks, if the node can spare them. What it has already stays.
+    /// Allocates the blocks of an image file up to `bytes`, if the node can spare them. Blocks that it already has stay.
     fn take(&self, image: &Path, bytes: u64, new_claim: &str) -> Result<()> {
         let _guard = self.space.lock();
         image::reserve(image, bytes, |more| self.admit(more, new_claim))
     }
 
-    /// Reserves the blocks that an image gave back while it was kept. It removes no kept volume for them, because that one may be
-    /// about to be restored too. A volume that lacks blocks still has its data, so a failure stops nothing.
+    /// Allocates the blocks again that an image released while it was kept. No kept volume is removed for them, because it may be about to
+    /// be restored too. A volume that lacks blocks still has its data, so a failure is not fatal.
     fn take_again(&self, handle: &str, description: &Description) {
         let _guard = self.space.lock();
         let admit = |more| self.keep.admit_restored(self.unpromised()?, more);
@@ -481,7 +482,8 @@ impl Node {
         }
     }
 
-    /// The disk on which volumes are stored. What quotas promise is not free, though nothing is there yet.
+    /// Returns the size and free space of the volumes' disk. Space that quotas have promised counts as used, even if nothing is written
+    /// yet.
     fn unpromised(&self) -> Result<Supply> {
         let all = self.folders.all().into_iter();
         let with_quota = all.filter(|(_, volume)| volume.project.is_some());
@@ -498,7 +500,8 @@ impl Node {
         })
     }
 
-    /// The disk as new volumes see it: what kept volumes take is free, and what pods request is not.
+    /// Returns the disk's space as it is available to new volumes: the space of kept volumes counts as free, and the space that pods
+    /// request does not.
     fn disk(&self) -> Result<Supply> {
         let Supply { free, all } = self.unpromised()?;
         let kept = self.kept.beside(self.folders.root());

@@ -16,9 +16,9 @@ use super::exec::{blocking, outcome, run, text};
 use super::local::filesystem::expand_mounted;
 use super::usage::fs_usage;
 
-/// What a disk gets on which nothing is, as the kubelet formats it.
+/// The file system with which an empty disk is formatted by default, as by the kubelet.
 const DEFAULT_FS_TYPE: &str = "ext4";
-/// How much at either end of a disk identifies what is on it, in bytes.
+/// The number of bytes at each end of a disk that hold the signatures of its content.
 const SIGNATURE_BYTES: u64 = 2 << 20;
 
 /// The driver of `local` PersistentVolumes. A volume's context has its `path`.
@@ -68,7 +68,7 @@ impl Driver for LocalPath {
         blocking(move || mounts::cleanup_mount_point(&path).map_err(Status::from)).await
     }
 
-    /// The administrator has enlarged the disk; its file system follows. A directory and a raw device need nothing.
+    /// Grows the file system on a disk that the administrator has enlarged. A directory and a raw device need nothing.
     async fn expand(&self, volume: &VolumeUse, target: &Target, _: i64) -> Result<i64> {
         let (path, staging) = (path(volume)?, target.staging.clone().unwrap_or_default());
         blocking(move || {
@@ -155,7 +155,8 @@ fn mount(disk: &Path, fs_type: &str, flags: &[String], staging: &Path) -> Result
     run("mount", &arguments).map(drop)
 }
 
-/// Repairs what can be repaired without questions. As for the kubelet, only errors that remain keep the disk from being mounted.
+/// Repairs the disk's file system as far as that needs no interaction. As with the kubelet, only errors that remain keep the disk from
+/// being mounted.
 fn repair(disk: &str) -> Result<()> {
     const ERRORS_REMAIN: i32 = 4;
     match outcome("fsck", &["-a", disk]) {
@@ -166,7 +167,7 @@ fn repair(disk: &str) -> Result<()> {
     }
 }
 
-/// Whether nothing is on the disk that anybody knows, not even partitions.
+/// Returns whether the disk has no recognizable content, not even partitions.
 fn is_empty(disk: &str) -> Result<bool> {
     const NOTHING_FOUND: i32 = 2;
     let look = || -> Result<bool> { Ok(outcome("blkid", &["-p", disk])?.0 == NOTHING_FOUND) };
@@ -182,7 +183,7 @@ fn is_empty(disk: &str) -> Result<bool> {
     look()
 }
 
-/// Fails where the disk does.
+/// Reads both ends of a disk, and fails if the disk cannot be read there.
 fn read_ends(disk: &Path) -> io::Result<()> {
     let mut disk = File::open(disk)?;
     let size = disk.seek(SeekFrom::End(0))?;

@@ -62,7 +62,7 @@ fn mounted() -> AccessType {
     }
 }
 
-/// Where a pod has it.
+/// Returns the staging and publish paths for a pod below `directory`.
 fn target(directory: &Path) -> Target {
     let staging = directory.join("staging");
     std::fs::create_dir_all(&staging).expect("made");
@@ -106,9 +106,9 @@ async fn a_read_only_disk_is_not_formatted() {
     assert!(is_empty(disk.device.to_str().expect("text")).expect("readable"));
 }
 
-/// With xfs, which needs no further capability to grow while it is mounted.
+/// This test uses xfs, which needs no further capability to grow while it is mounted.
 #[tokio::test]
-async fn a_file_system_follows_its_disk() {
+async fn file_system_grows_when_its_disk_is_enlarged() {
     let Some(disk) = Disk::new() else { return };
     let enlarge = |bytes: u64| {
         let image = disk.directory.path().join("image");
@@ -136,7 +136,7 @@ async fn a_file_system_follows_its_disk() {
 }
 
 #[tokio::test]
-async fn a_disk_may_be_given_as_it_is() {
+async fn disk_can_be_published_as_a_raw_block_device() {
     let Some(disk) = Disk::new() else { return };
     let target = target(disk.directory.path());
     let volume = volume(&disk.device, AccessType::Block);
@@ -147,7 +147,7 @@ async fn a_disk_may_be_given_as_it_is() {
 }
 
 #[tokio::test]
-async fn what_is_not_there_or_no_disk_is_refused() {
+async fn path_that_is_missing_or_not_a_disk_is_refused() {
     let directory = tempfile::tempdir().expect("a directory");
     let target = target(directory.path());
     let check = async |path: &Path, access_type: AccessType, expect: String| {
@@ -161,9 +161,9 @@ async fn what_is_not_there_or_no_disk_is_refused() {
     check(directory.path(), AccessType::Block, message).await;
 }
 
-/// `blkid` says of it what it says of an empty disk.
+/// `blkid` reports the same for an unreadable disk as for an empty disk.
 #[test]
-fn what_cannot_be_read_is_not_formatted() {
+fn unreadable_disk_is_not_formatted() {
     let directory = tempfile::tempdir().expect("a directory");
     read_ends(directory.path()).expect_err("no disk");
     let disk = directory.path().join("disk");

@@ -14,7 +14,7 @@ use super::driver::{AccessType, Capabilities, Driver, NodeInfo, Result, Target, 
 use super::exec::{blocking, command, complaint, text};
 use super::usage::fs_usage;
 
-/// What mounts NFS for `mount`.
+/// The helper program that `mount` uses for NFS.
 const HELPER: &str = "mount.nfs";
 /// How long a server may take to respond, as the kubelet's mounts.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -109,7 +109,7 @@ fn options(flags: &[String], read_only: bool) -> String {
     all.join(",")
 }
 
-/// Runs `mount`; a server that does not respond costs no thread, and no longer than the limit.
+/// Runs `mount` with a timeout. A server that does not respond blocks no thread.
 async fn mount(arguments: &[&str]) -> Result<()> {
     let mut command = tokio::process::Command::from(command("mount", arguments)?);
     let command = command.stdin(Stdio::null()).kill_on_drop(true);
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn the_server_and_its_path_are_named_as_mount_wants_them() {
+    fn nfs_source_is_formatted_as_mount_expects() {
         let check = |server: &str, expect: &str| {
             let volume = volume(&[("server", server), ("path", "/data")]);
             assert_eq!(source(&volume).expect("a source"), expect);
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn options_keep_their_order() {
+    fn nfs_mount_options_keep_their_order() {
         let flags = ["nfsvers=4.1".to_string(), "hard".to_string()];
         assert_eq!(options(&flags, true), "ro,nfsvers=4.1,hard");
         assert_eq!(options(&[], false), "");

@@ -12,16 +12,17 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, CWD, Dir, Gid, Mode, OFlags, chownat, openat};
 
-/// How deep a volume is given to a group. Each level takes open files and stack space, and pods may go as deep as they like.
+/// The maximum directory depth to which a volume's ownership is changed. Each level uses open files and stack space, and pods may nest
+/// directories without limit.
 const MAX_DEPTH: usize = 200;
 
-/// Everyone may write, as in an emptyDir.
+/// Makes a directory writable for everyone, as an emptyDir is.
 pub(super) fn open_to_all(path: &Path) -> io::Result<()> {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o777))
 }
 
-/// Lets every user write to a volume that is as it was made: empty, and root's alone. The local volumes of k3s and kind are so, and
-/// images that do not run as root rely on it.
+/// Makes a volume writable for every user if it is still as it was created: empty, and accessible only to root. The local volumes of k3s
+/// and kind are writable too, and images that do not run as root rely on that.
 pub(super) fn open_if_unused(path: &Path) -> io::Result<()> {
     let about = std::fs::metadata(path)?;
     let is_as_made = (about.uid(), about.gid(), about.mode() & 0o7777) == (0, 0, 0o755);
@@ -32,8 +33,8 @@ pub(super) fn open_if_unused(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Gives a tree to the group, as Kubernetes does for fsGroup: readable for it (writable too unless `read_only`), and what is created
-/// below belongs to it as well.
+/// Changes the group of a tree, as Kubernetes does for fsGroup: the group can read it (and write it, unless `read_only`), and new files
+/// below it belong to the group as well.
 pub(super) fn apply_fs_group(path: &Path, group: Option<i64>, read_only: bool) -> io::Result<()> {
     let Some(gid) = group.and_then(|g| u32::try_from(g).ok()) else {
         return Ok(());
@@ -41,8 +42,8 @@ pub(super) fn apply_fs_group(path: &Path, group: Option<i64>, read_only: bool) -
     give_tree(path, gid, read_only)
 }
 
-/// The same for a volume that outlives its pods. With `only_if_needed` nothing happens if the volume's own directory is the group's, as it
-/// is after all that is in it.
+/// Applies fsGroup to a volume that outlives its pods. With `only_if_needed`, nothing happens if the volume's root directory already
+/// belongs to the group, since that is changed after everything in it.
 pub(super) fn set_volume_ownership(
     path: &Path,
     group: i64,
@@ -62,8 +63,9 @@ fn give_tree(path: &Path, gid: u32, read_only: bool) -> io::Result<()> {
     give_all(CWD, &path, gid, read_only, 0)
 }
 
-/// Another pod may be at work in the volume, and put a link to the node's files where a directory was. So each file is opened once, and
-/// from then on it is no matter what has its name. What cannot be given stays as it is: some servers let nobody change owners.
+/// Changes the group of a tree recursively. Another pod may be using the volume and replace a directory with a link to the node's files, so
+/// each file is opened once and its name is not used again. Files that cannot be changed stay as they are, since some servers allow no
+/// change of owners.
 fn give_all(
     parent: BorrowedFd<'_>,
     name: &CStr,
@@ -123,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_volume_that_is_given_is_not_walked_again() {
+    fn volume_that_already_has_the_group_is_not_walked_again() {
         if !nix::unistd::geteuid().is_root() {
             testbed_core::skip::because("it must run as root");
             return;

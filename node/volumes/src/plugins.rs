@@ -1,4 +1,4 @@
-//! The volume plugins, one for each kind of volume that pods define: a row each, and a file that makes it ready.
+//! The volume plugins, one for each kind of volume that pods define. Each has a row in a table, and a file that sets its volumes up.
 //!
 //! Upstream: `pkg/volume/plugins.go`.
 
@@ -12,10 +12,10 @@ type SetUpFuture<'a> = BoxFuture<'a, Result<Ready, Failure>>;
 
 /// An in-tree volume plugin.
 pub(super) struct VolumePlugin {
-    /// As the kubelet has it after `kubernetes.io/`.
+    /// The plugin's name, as the kubelet has it after `kubernetes.io/`.
     pub(super) name: &'static str,
     is: fn(&Volume) -> bool,
-    /// Makes the volume ready, or brings it up to date. Comes again whenever something changed.
+    /// The function that sets the volume up, or brings it up to date. It is called again whenever something has changed.
     pub(super) set_up: for<'a> fn(Request<'a>) -> SetUpFuture<'a>,
 }
 
@@ -62,7 +62,7 @@ const PLUGINS: &[VolumePlugin] = &[
     },
 ];
 
-/// The volume's kind, if it is one that nodes know.
+/// Returns the plugin for the volume's kind, if nodes support that kind.
 pub(super) fn of(volume: &Volume) -> Option<&'static VolumePlugin> {
     PLUGINS.iter().find(|kind| (kind.is)(volume))
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::error::OperationError;
 
 const MAX_MIB: usize = 64;
-/// Even the smallest file takes a page.
+/// The size of a memory page, which even the smallest file takes.
 const PAGE_BYTES: usize = 4096;
 
 /// The bytes of the volumes that one round has set up so far.

@@ -1,4 +1,4 @@
-//! Mounts that containers make for their node, as drivers of volumes do, and those that they see come.
+//! Mount propagation: the mounts that containers make for their node, as volume drivers do, and the node's mounts that containers receive.
 
 use std::path::Path;
 
@@ -7,8 +7,8 @@ use node_core::mounts::{Cause, MountError};
 
 const NONE: Option<&str> = None;
 
-/// Lets mounts below the path pass between the node and containers, which systemd allows everywhere and a node inside a container does
-/// not. Runtimes refuse such containers otherwise.
+/// Makes the mount that contains `path` shared, so that mounts propagate between the node and containers. systemd shares all mounts, but a
+/// node inside a container does not, and runtimes then refuse containers that need propagation.
 pub fn share(path: &Path) -> Result<(), MountError> {
     let failed = |source: Cause| MountError::Share {
         path: path.into(),
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nearest_mount_counts() {
+    fn innermost_mount_of_a_path_decides_whether_it_is_shared() {
         let table = "1 0 8:1 / / rw shared:1 - ext4 /dev/a rw\n\
                      2 1 8:2 / /data rw,noatime - ext4 /dev/b rw\n\
                      3 1 8:3 / /data/x rw - ext4 /dev/c rw\n\

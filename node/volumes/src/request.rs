@@ -9,7 +9,7 @@ use node_core::objects::Sources;
 use super::Volumes;
 use crate::pod_size::PodSize;
 
-/// A volume that a pod wants to have.
+/// A request to set up one volume of a pod.
 #[derive(Clone, Copy)]
 pub(super) struct Request<'a> {
     pub(super) volumes: &'a Volumes,

@@ -6,12 +6,14 @@ use k8s_openapi::api::core::v1::Pod;
 use node_core::selinux::container_contexts;
 use node_core::spec;
 
-/// The label of the pod's files; none where the kernel has no SELinux, the pod asks for nothing, or its containers differ.
+/// Returns the SELinux label for the pod's files, or `None` if the kernel has no SELinux, the pod requests no label, or its containers'
+/// labels differ.
 pub(super) fn label(pod: &Pod) -> Option<String> {
     file_label(pod, &container_contexts()?)
 }
 
-/// `contexts` is the host's file about containers, with a line `file = "USER:ROLE:TYPE:LEVEL"`.
+/// Computes the SELinux label for a pod's files. `contexts` is the host's file of container contexts, with a line `file =
+/// "USER:ROLE:TYPE:LEVEL"`.
 fn file_label(pod: &Pod, contexts: &str) -> Option<String> {
     let options = spec::security_context(pod)?.se_linux_options.as_ref()?;
     let mut containers = spec::every_container(pod);
@@ -36,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pods_files_have_its_level() {
+    fn files_of_a_pod_get_its_selinux_level() {
         let contexts = "process = \"system_u:system_r:container_t:s0\"\nfile = \"system_u:object_r:container_file_t:s0\"\n";
         let check = |pod: Value, container: Value, expect: Option<&str>| {
             let spec = json!({"securityContext": pod, "containers": [{"name": "c", "securityContext": container}]});

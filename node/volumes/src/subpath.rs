@@ -83,8 +83,8 @@ fn resolve(root: &OwnedFd, volume: &Path, subpath: &str) -> nix::Result<OwnedFd>
     }
 }
 
-/// Creates the missing directories one by one, each below one that was resolved safely. They are as open as the volume itself: who may
-/// write there may write here.
+/// Creates the missing directories of a subPath one by one, each below a directory that was resolved safely. They get the permissions of
+/// the volume itself, so whoever may write to the volume may write to them.
 fn create(root: &OwnedFd, volume: &Path, subpath: &str) -> nix::Result<()> {
     let mode = std::fs::metadata(volume)
         .map(|m| std::os::unix::fs::PermissionsExt::mode(&m.permissions()))
@@ -119,9 +119,9 @@ mod tests {
 
     use super::*;
 
-    /// As the usual umask would not have it.
+    /// The usual umask would give the new folders fewer permissions.
     #[test]
-    fn new_folders_are_as_open_as_their_volume() {
+    fn new_subpath_folders_get_the_permissions_of_their_volume() {
         let volume = tempfile::tempdir().expect("a directory");
         let set = |mode| std::fs::set_permissions(volume.path(), PermissionsExt::from_mode(mode));
         set(0o2777).expect("a mode");

@@ -1,4 +1,4 @@
-//! Service-account tokens for pods: asked of the API, bound to the pod, kept until most of their time is over.
+//! Service account tokens for pods: requested from the API, bound to the pod, and cached until most of their lifetime is over.
 //!
 //! Upstream: `pkg/kubelet/token`.
 
@@ -22,7 +22,7 @@ const MAX_AGE: SignedDuration = SignedDuration::from_hours(24);
 /// A failed renewal is tried again after this time, while the old token still holds.
 const RETRY: SignedDuration = SignedDuration::from_secs(30);
 
-/// Pod uid, audience, seconds.
+/// The cache key of a token: the pod's uid, the audience, and the lifetime in seconds.
 type Key = (String, String, i64);
 
 #[derive(Clone)]
@@ -30,7 +30,7 @@ struct Token {
     text: String,
     expires: Timestamp,
     refresh_at: Timestamp,
-    /// After a step of the clock the two times say nothing.
+    /// The clock's jumps as of the time when the token was issued. After a further jump, the token's two times are meaningless.
     issued: ClockSteps,
 }
 
@@ -52,7 +52,7 @@ impl Tokens {
         self.cached.lock().retain(|(uid, _, _), _| uid != pod_uid);
     }
 
-    /// A valid token for a driver, and until when it is valid.
+    /// Returns a valid service account token for a driver, and its expiry time.
     pub(super) async fn plain(
         &self,
         pod: &Pod,
@@ -64,7 +64,7 @@ impl Tokens {
         Ok((token.text, token.expires))
     }
 
-    /// A valid token and when to ask again.
+    /// Returns a valid token for a projected volume, and the time at which to renew it.
     pub(super) async fn get(
         &self,
         pod: &Pod,

@@ -10,7 +10,7 @@ use tonic::Status;
 
 use super::driver::{Amount, Result, Usage};
 
-/// Asks the file system that is mounted there, or that contains the path.
+/// Returns the usage of the file system that is mounted at `path`, or that contains it.
 pub(super) fn fs_usage(path: &Path) -> Result<Usage> {
     let disk = DiskSpace::of(path);
     let disk = disk.map_err(|error| Status::internal(format!("{}: {error}", path.display())))?;
@@ -26,7 +26,7 @@ pub(super) fn fs_usage(path: &Path) -> Result<Usage> {
     })
 }
 
-/// An amount as the API has it.
+/// Converts an amount to the signed integer that the API uses.
 pub(super) fn signed(amount: u64) -> i64 {
     i64::try_from(amount).unwrap_or(i64::MAX)
 }

@@ -29,8 +29,8 @@ pub struct ClusterAccess {
     pub is_pinned: bool,
 }
 
-/// A client that repeats a 429, 503 or 504 for some seconds, which covers an election. kube's default goes on for minutes, and in
-/// silence.
+/// Creates a client that retries a 429, 503 or 504 for a few seconds, which covers an election. kube's default retries silently for
+/// minutes.
 fn connect(mut config: Config) -> kube::Result<Client> {
     const RETRIES: u32 = 8;
     const QUEUED_REQUESTS: usize = 1024;
@@ -48,7 +48,8 @@ fn connect(mut config: Config) -> kube::Result<Client> {
 }
 
 impl ClusterAccess {
-    /// Masters are reached directly, as the services reach them: a machine has `HTTPS_PROXY` for its image pulls.
+    /// Returns the client configuration, which connects to masters directly, as the services do. A machine's `HTTPS_PROXY` is meant for its
+    /// image pulls.
     pub async fn config(&self) -> Result<Config> {
         let path = self.path();
         let mut kubeconfig = locate::read(&path)?;
@@ -91,7 +92,7 @@ impl ClusterAccess {
         Ok(config)
     }
 
-    /// A client as the kubeconfig's user, at another master if the kubeconfig's is not ready.
+    /// Returns a client for the kubeconfig's user. It connects to another master if the kubeconfig's master is not ready.
     pub async fn client(&self) -> Result<Client> {
         let Connection {
             client,
@@ -105,7 +106,7 @@ impl ClusterAccess {
         Ok(client)
     }
 
-    /// The same at another master, by the URL of its API.
+    /// Returns a client for the kubeconfig's user that connects to the master whose API is at `url`.
     pub async fn client_of(&self, url: &str) -> Result<Client> {
         let mut config = self.config().await?;
         config.cluster_url = url.parse()?;

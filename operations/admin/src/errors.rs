@@ -1,6 +1,6 @@
 //! Errors as one line for a person.
 
-/// Like `{error:#}`, but an error of the Kubernetes client is given in words.
+/// Formats an error like `{error:#}`, but describes an error of the Kubernetes client in plain words.
 pub fn describe(error: &anyhow::Error) -> String {
     let mut parts = Vec::new();
     for cause in error.chain() {
@@ -24,9 +24,9 @@ mod tests {
 
     use super::*;
 
-    /// The errors are the client's own, so a version of it that words them otherwise fails here.
+    /// The test uses the Kubernetes client's real errors, so it fails if a new version of the client words them differently.
     #[test]
-    fn no_form_of_an_error_of_the_client_shows_debug_text() {
+    fn kubernetes_client_errors_are_described_without_debug_text() {
         let details =
             json!({"name": "a", "causes": [{"reason": "FieldValueInvalid", "field": "x"}]});
         for details in [json!(null), details] {

@@ -33,9 +33,9 @@ pub enum Target {
 #[derive(Default)]
 struct End {
     ips: Vec<IpAddr>,
-    /// Only one in the pod network.
+    /// The pod at this end of the connection, if it is in the pod network.
     pod: Option<Pod>,
-    /// Those of the pod's node.
+    /// The addresses of the pod's node.
     node_ips: Vec<IpAddr>,
 }
 
@@ -79,7 +79,7 @@ pub async fn run(args: Options) -> Result<()> {
     Ok(())
 }
 
-/// None if the caller may not read the cluster's settings.
+/// Returns the cluster's settings, or `None` if the caller may not read them.
 async fn settings(client: &Client) -> Option<ClusterSettings> {
     let maps: Api<core::ConfigMap> = Api::namespaced(client.clone(), "kube-system");
     let data = maps.get("xebec-config").await.ok().and_then(|map| map.data);

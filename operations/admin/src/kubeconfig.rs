@@ -15,9 +15,9 @@ use serde_json::{Value, json};
 
 use crate::cluster::ClusterAccess;
 
-/// Every master's certificate has this name.
+/// A DNS name that every master's certificate includes.
 const MASTER_NAME: &str = "kubernetes.default.svc";
-/// The characters of a UID that tell clusters apart.
+/// The number of characters of a UID that are used to tell clusters apart.
 const NAME_CHARACTERS: usize = 8;
 
 pub struct Options {
@@ -107,7 +107,8 @@ pub async fn run(args: Options) -> Result<()> {
     Ok(())
 }
 
-/// The UID of `kube-system` is the usual identity of a cluster, and a restore keeps it.
+/// Returns a name for the cluster, derived from the UID of `kube-system`. That UID is the usual identity of a cluster, and a restore keeps
+/// it.
 async fn cluster_name(client: &Client) -> Result<String> {
     let found = Api::<Namespace>::all(client.clone())
         .get("kube-system")

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use tokio::time::{Instant, sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// One attempt against a server that hangs must not use up the whole timeout.
+/// The timeout of a single attempt, so that one attempt against a hung server does not use up the whole deadline.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Polls until `attempt` succeeds; after `deadline` its last error is returned.
@@ -16,7 +16,7 @@ pub async fn until<T>(deadline: Duration, attempt: impl AsyncFnMut() -> Result<T
     every(POLL_INTERVAL, deadline, attempt).await
 }
 
-/// [`until`] with another period, for an expensive attempt.
+/// Polls like [`until`], but with the given `period`, for attempts that are expensive.
 pub async fn every<T>(
     period: Duration,
     deadline: Duration,

@@ -15,7 +15,7 @@ use crate::cluster::{ClusterAccess, Connection};
 use crate::status;
 use crate::status::Status;
 
-/// A title and a text.
+/// A section of the report: its title and its text.
 type Section = (String, String);
 
 pub struct Options {

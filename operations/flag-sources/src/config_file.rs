@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 use crate::{Flag, Flags, Takes, ValueType};
 pub use drop_ins::Configuration;
 
-/// Flags whose one value is a whole list: given twice, the last one counts.
+/// The flags whose single value is a whole list. If such a flag is given twice, the last value applies.
 const WHOLE_LISTS: [&str; 8] = [
     "authorization-mode",
     "cluster-cidr",
@@ -31,7 +31,8 @@ pub fn read(file: &Path, command: &Flags) -> Result<Map<String, Value>> {
     parse(&text, command).with_context(|| in_file(file))
 }
 
-/// A file with these entries. JSON's values are YAML's, and its quotes keep text text.
+/// Renders a configuration file with these entries. Values are written as JSON, which is valid YAML, and whose quotes keep strings from
+/// being read as other types.
 pub fn render(command: &str, entries: &Map<String, Value>) -> String {
     let mut text = format!(
         "# The flags of `xebec {command}`. After a change, restart the service xebec-{command}.\n"
@@ -68,7 +69,7 @@ pub fn parse(text: &str, command: &Flags) -> Result<Map<String, Value>> {
     Ok(found)
 }
 
-/// What a value means to its flag.
+/// Interprets a value according to its flag's type, given the value as YAML `typed` it and as it was `written`.
 fn meant(flag: &Flag, typed: &Value, written: &Value) -> Value {
     if let (Value::Array(typed), Value::Array(written)) = (typed, written) {
         let items = typed.iter().zip(written);

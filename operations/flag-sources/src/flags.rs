@@ -5,7 +5,7 @@
 pub struct Flags(pub Vec<Flag>);
 
 impl Flags {
-    /// The flag of a name or an alias.
+    /// Returns the flag that has `name` as its name or as an alias.
     pub fn find(&self, name: &str) -> Option<&Flag> {
         self.0
             .iter()

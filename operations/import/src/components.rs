@@ -3,11 +3,11 @@
 use api_machinery::{ObjectExt, is_mirror};
 use serde_json::Value;
 
-/// One paragraph of the report.
+/// An add-on of the source cluster, which gets one paragraph in the import report.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct Component {
     pub name: &'static str,
-    /// Whether Xebec has something in its place.
+    /// Whether Xebec has a built-in replacement for the add-on.
     pub is_replaced: bool,
     pub advice: &'static str,
 }

@@ -1,4 +1,4 @@
-//! What becomes of each key of the source.
+//! Converts each key of the source datastore for Xebec's store.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::survey::count;
 use crate::{EncryptionConfig, EncryptionError, Survey, versions};
 
-/// Below the prefix: the old control plane's bookkeeping.
+/// The keys below the prefix that are the old control plane's internal bookkeeping.
 const INTERNAL: [&str; 8] = [
     "ranges",
     "masterleases",
@@ -21,16 +21,16 @@ const INTERNAL: [&str; 8] = [
     "storageversionmigrations",
     "compact_rev_key",
 ];
-/// How keys of kube-apiserver, k3s and RKE2 begin outside of the prefix.
+/// The prefixes of the internal keys that kube-apiserver, k3s and RKE2 keep outside of the object prefix.
 const INTERNAL_OUTSIDE: [&str; 4] = ["compact_rev_key", "/bootstrap/", "k3s/", "rke2/"];
-/// Only the k3s server would remove them.
+/// The finalizers that only the k3s server would remove.
 const K3S_FINALIZERS: [&str; 4] = [
     "wrangler.cattle.io/node",
     "wrangler.cattle.io/managed-etcd-controller",
     "wrangler.cattle.io/managed-etcd-snapshots-controller",
     "wrangler.cattle.io/on-helm-chart-remove",
 ];
-/// Names the controller that is in charge of a HelmChart.
+/// The key that names the controller in charge of a HelmChart.
 const HELM_MANAGER: &str = "helmcharts.cattle.io/managed-by";
 
 /// Why a value cannot be imported.
@@ -48,24 +48,25 @@ pub enum ConvertError {
     Damaged(String),
 }
 
-/// Takes the source's keys in any order, and keeps few objects.
+/// Converts the source's keys, which may come in any order. It keeps only a few objects in memory.
 pub struct Converter {
     prefix: String,
     encryption: EncryptionConfig,
     table: KindTable,
-    /// By their keys below the prefix, such as `services/specs`.
+    /// The built-in kinds, keyed by their path below the prefix, such as `services/specs`.
     kinds: HashMap<String, Arc<Kind>>,
     /// The node ports and IPAddresses that Services need, and the IPAddresses that the source has (from 1.33 on).
     allocations: BTreeMap<Bytes, Bytes>,
     addresses: HashSet<Bytes>,
-    /// Services that wait for the end, when it is known which of them, by namespace and name, k3s' ServiceLB has served.
+    /// The Services whose conversion is deferred to the end, when it is known which of them, by namespace and name, k3s' ServiceLB has
+    /// served.
     load_balancers: Vec<(Bytes, Value)>,
     served_by_k3s: HashSet<(String, String)>,
     survey: Survey,
 }
 
 impl Converter {
-    /// `prefix` is kube-apiserver's `--etcd-prefix`.
+    /// Creates a converter. `prefix` is kube-apiserver's `--etcd-prefix`.
     pub fn new(prefix: &str, encryption: EncryptionConfig) -> Self {
         let table = KindTable::builtin();
         let kinds = table.iter().filter_map(|kind| {
@@ -88,7 +89,7 @@ impl Converter {
         }
     }
 
-    /// The key and the plain value for Xebec's store; none for what is left out, or comes with [`Self::finish`].
+    /// Returns the key and the plain value for Xebec's store, or `None` if the entry is left out or is returned later by [`Self::finish`].
     pub fn convert(
         &mut self,
         key: &[u8],
@@ -190,7 +191,7 @@ impl Converter {
         Some(encode(&object))
     }
 
-    /// What describes the old API servers, and would stay for ever.
+    /// Returns the name of its category if the object describes the old API servers and would otherwise stay forever.
     fn obsolete(&self, resource: &str, object: &Value) -> Option<&'static str> {
         match resource {
             "leases" => object
@@ -207,7 +208,7 @@ impl Converter {
         }
     }
 
-    /// The keys and values that the store needs besides, and what was seen.
+    /// Returns the additional keys and values that the store needs, and the survey of the source.
     pub fn finish(mut self) -> (BTreeMap<Bytes, Bytes>, Survey) {
         self.allocations
             .retain(|key, _| !self.addresses.contains(key));
@@ -235,7 +236,7 @@ fn encode(object: &Value) -> Bytes {
     serde_json::to_vec(object).expect("a value is JSON").into()
 }
 
-/// Whether it had one of them.
+/// Removes the finalizers with these names from an object, and returns whether it had any.
 fn remove_finalizers(object: &mut Value, names: &[&str]) -> bool {
     if !object.finalizers().any(|name| names.contains(&name)) {
         return false;
@@ -250,7 +251,7 @@ fn remove_finalizers(object: &mut Value, names: &[&str]) -> bool {
     true
 }
 
-/// The start of a key, up to its slash of this number.
+/// Returns the first `number` slash-separated segments of a key.
 fn segments(key: &str, number: usize) -> &str {
     key.match_indices('/')
         .nth(number - 1)

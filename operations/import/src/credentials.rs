@@ -24,15 +24,15 @@ pub enum CredentialsError {
     Unusable(PathBuf, &'static str),
 }
 
-/// What keeps kubeconfigs, tokens and kubelets valid.
+/// The old cluster's CAs and keys, which keep its kubeconfigs, tokens and kubelets valid.
 #[derive(Default)]
 pub struct Credentials {
     /// Name and content of each file of `DATA_DIR/server/tls`; the CA first.
     pub files: Vec<(&'static str, String)>,
     pub is_k3s: bool,
-    /// Those of the old API server's certificate.
+    /// The names in the old API server's certificate.
     names: BTreeSet<String>,
-    /// Service-account keys that were trusted, and are no longer.
+    /// The number of service account keys that the old cluster trusted and the new one does not.
     pub(crate) dropped_keys: usize,
 }
 
@@ -87,7 +87,7 @@ impl Credentials {
         })
     }
 
-    /// Whether one of these certificates has the key of one of the CAs.
+    /// Returns whether a certificate in the PEM `bundle` has the public key of one of the cluster's CAs.
     pub(crate) fn is_trusted_by(&self, bundle: &str) -> bool {
         let keys = |pem: &str| -> BTreeSet<Vec<u8>> {
             blocks(pem)
@@ -111,7 +111,7 @@ fn blocks(pem: &str) -> impl Iterator<Item = Pem> {
     Pem::iter_from_buffer(pem.as_bytes()).map_while(Result::ok)
 }
 
-/// All of a file, which has at least one.
+/// Reads all private keys of a PEM file. It is an error if the file has none.
 fn private_keys(path: &Path) -> Result<Vec<KeyPair>, CredentialsError> {
     let text = read(path)?;
     let keys = blocks(&text).filter(|block| block.label.ends_with("PRIVATE KEY"));
@@ -123,7 +123,7 @@ fn private_keys(path: &Path) -> Result<Vec<KeyPair>, CredentialsError> {
         .ok_or_else(|| CredentialsError::Unusable(path.to_owned(), why))
 }
 
-/// Go writes keys as PKCS #1 and SEC 1.
+/// Converts a private key to PKCS #8, since Go writes keys as PKCS #1 and SEC 1.
 fn pkcs8(der: Vec<u8>) -> Vec<u8> {
     use aws_lc_rs::encoding::AsDer;
     use aws_lc_rs::signature::{ECDSA_P384_SHA384_ASN1_SIGNING, RsaKeyPair};

@@ -13,7 +13,7 @@ use poly1305::universal_hash::KeyInit;
 use salsa20::XSalsa20;
 use salsa20::cipher::{KeyIvInit, StreamCipher};
 
-/// From the secret, the value's key in the store, and what follows the prefix.
+/// A function that decrypts a value, given the secret, the value's key in the store, and the data after the prefix.
 type Decrypt = fn(&[u8], &[u8], &[u8]) -> Option<Vec<u8>>;
 
 const PROVIDERS: [(&str, Decrypt); 3] = [
@@ -53,7 +53,7 @@ struct Key {
     decrypt: Decrypt,
 }
 
-/// The keys for all resources. Several may have one name.
+/// The keys of an EncryptionConfiguration, for all resources. Several keys may have the same name.
 #[derive(Default)]
 pub struct EncryptionConfig(Vec<Key>);
 
@@ -88,7 +88,7 @@ impl EncryptionConfig {
         Ok(Self(keys))
     }
 
-    /// None for a value that is not encrypted.
+    /// Decrypts the value that is stored under the key `stored_at`. Returns `None` if the value is not encrypted.
     pub(crate) fn decrypt(
         &self,
         stored_at: &[u8],
@@ -152,7 +152,7 @@ fn aes_gcm(secret: &[u8], stored_at: &[u8], data: &[u8]) -> Option<Vec<u8>> {
     Some(plain.ok()?.to_vec())
 }
 
-/// NaCl's construction: the first 32 bytes of the key stream are the key of the tag.
+/// Decrypts a value of the `secretbox` provider. In NaCl's construction, the first 32 bytes of the key stream are the key of the tag.
 fn secretbox(secret: &[u8], _: &[u8], data: &[u8]) -> Option<Vec<u8>> {
     let (nonce, data) = data.split_at_checked(24)?;
     let (tag, data) = data.split_at_checked(16)?;

@@ -36,7 +36,7 @@ impl From<rusqlite::Error> for KineError {
     }
 }
 
-/// One state of the file, also while k3s writes to it.
+/// A consistent snapshot of k3s' SQLite file, even while k3s writes to it.
 pub struct Kine {
     connection: Connection,
     pub revision: i64,
@@ -78,7 +78,8 @@ impl Kine {
     }
 }
 
-/// An ordinary read-only connection would create or change the write-ahead log's index beside the file.
+/// Opens the SQLite file without changing anything on disk. An ordinary read-only connection would create or change the write-ahead log's
+/// index beside the file.
 fn connect(path: &Path) -> Result<Connection, KineError> {
     let has = |ending: &str| {
         let mut name = path.as_os_str().to_owned();
@@ -107,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_log_is_read_and_no_file_changes() {
+    fn kine_log_is_read_without_changing_any_file() {
         let live = tempfile::tempdir().unwrap();
         let writer = Connection::open(live.path().join("db")).unwrap();
         let fill = "PRAGMA journal_mode = WAL;

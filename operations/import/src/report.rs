@@ -7,11 +7,11 @@ use cluster_settings::{ClusterSettings, Values, joined};
 use crate::survey::Counts;
 use crate::{Credentials, Survey};
 
-/// k3s lets pods set these, unless its ServiceLB is turned off.
+/// The unsafe sysctls that k3s lets pods set, unless its ServiceLB is turned off.
 pub const K3S_SYSCTLS: &str = "net.ipv4.ip_forward,net.ipv6.conf.all.forwarding";
-/// Names that are shown for one component.
+/// The maximum number of example names that the report shows for one component.
 const EXAMPLES: usize = 5;
-/// How the flags of kube-apiserver begin that decide who gets in, and what is admitted and logged.
+/// The prefixes of the kube-apiserver flags that control access, admission and audit logging.
 const POLICY_FLAGS: [&str; 8] = [
     "oidc-",
     "authentication-config",

@@ -1,4 +1,4 @@
-//! The old cluster's address ranges and flags, as far as its objects tell them.
+//! The old cluster's address ranges and flags, as far as its objects reveal them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,22 +21,22 @@ pub enum SettingsError {
     },
 }
 
-/// What was seen, from the least to the most reliable.
+/// The evidence about the old cluster's settings, from the least to the most reliable source.
 #[derive(Default)]
 pub struct Sources {
     kubeadm: Values,
-    /// Of k3s servers, and of the static pods of kube-apiserver and kube-controller-manager.
+    /// The flags of k3s servers, and of the static pods of kube-apiserver and kube-controller-manager.
     pub flags: Values,
     /// The names of the flags that each node of k3s had. Their values may be secrets.
     pub node_flags: BTreeMap<String, BTreeSet<String>>,
-    /// From the allocators' bitmaps, which stay behind when ServiceCIDRs take over.
+    /// The Service ranges from the allocators' bitmaps, which remain when ServiceCIDRs take over.
     service_ranges: [Option<String>; 2],
     in_effect: Values,
     pod_cidrs: Vec<IpNet>,
     api_address: Option<std::net::IpAddr>,
 }
 
-/// Field 2 of the envelope is the object, and that of a RangeAllocation its range.
+/// A protobuf message of which only field 2 is read: in the envelope that is the object, and in a RangeAllocation its range.
 #[derive(Message)]
 struct SecondField {
     #[prost(bytes = "vec", tag = "2")]
@@ -47,7 +47,7 @@ fn texts(list: &[Value]) -> impl Iterator<Item = &str> {
     list.iter().filter_map(Value::as_str)
 }
 
-/// Of a flag such as `--kubelet-arg`, also the name in its value.
+/// Returns the names of the flags in a command line. For a flag such as `--kubelet-arg`, the name in its value is included.
 fn flag_names(line: &[Value]) -> BTreeSet<String> {
     let (mut words, mut names) = (texts(line), BTreeSet::new());
     while let Some(flag) = words.find_map(|word| word.strip_prefix("--")) {
@@ -139,7 +139,7 @@ impl Sources {
         }
     }
 
-    /// The values of a flag that is repeated are joined by commas.
+    /// Records the flags of a command line. The values of a repeated flag are joined by commas.
     fn note_flags(&mut self, line: &[Value]) {
         let (mut words, mut flags) = (texts(line).peekable(), Values::new());
         while let Some(word) = words.next() {
@@ -232,7 +232,8 @@ impl Sources {
         self.flags.get(name).map_or("", String::as_str)
     }
 
-    /// Xebec does what the k3s process did. What ran in pods runs on, so Xebec's counterpart is off.
+    /// Returns the network settings for the new cluster. Xebec takes over what the k3s process did. Components that ran in pods keep
+    /// running, so Xebec's counterparts are turned off.
     fn network(&self, is_k3s: bool) -> Values {
         let mut values = Values::new();
         let backend = match (is_k3s, self.flag("flannel-backend")) {

@@ -1,4 +1,4 @@
-//! What is learnt about a cluster while its objects pass, and whether it can be imported.
+//! The findings about a cluster that are collected while its objects are converted, and whether it can be imported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,21 +40,21 @@ pub enum SurveyError {
     Settings(#[from] SettingsError),
 }
 
-/// Counts and findings.
+/// The counts and findings about the source cluster.
 #[derive(Default)]
 pub struct Survey {
     pub(crate) moved: Counts,
     pub(crate) left_out: Counts,
     pub(crate) unsupported: Counts,
     pub(crate) no_longer_encrypted: BTreeSet<String>,
-    /// With where each was seen.
+    /// The add-ons that were found, each with the places where it was seen.
     pub(crate) components: BTreeMap<&'static Component, BTreeSet<String>>,
     pub(crate) sources: Sources,
     has_kube_system: bool,
     has_default_class: bool,
     has_local_class: bool,
     root_ca: Option<String>,
-    /// The highest of kubelets, API servers and kubeadm's configuration.
+    /// The highest Kubernetes minor version among kubelets, API servers and kubeadm's configuration.
     minor: u32,
 }
 

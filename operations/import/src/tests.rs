@@ -1,4 +1,4 @@
-//! What the converter makes of values that the whole-system tests' upstream does not write.
+//! Tests of the converter with values that the upstream cluster in the system tests does not write.
 
 use api_machinery::ObjectExt;
 use cluster_settings::Values;
@@ -91,7 +91,7 @@ fn a_stored_version_is_converted_or_reported() {
 }
 
 #[test]
-fn k3s_tells_its_settings_and_loses_its_finalizers() {
+fn k3s_settings_are_detected_and_its_finalizers_removed() {
     let line = json!([
         "server",
         "--cluster-cidr",
@@ -118,7 +118,7 @@ fn k3s_tells_its_settings_and_loses_its_finalizers() {
 }
 
 #[test]
-fn no_prefix_of_a_ciphertext_decrypts_with_a_wrong_key() {
+fn ciphertext_of_any_length_fails_to_decrypt_with_a_wrong_key() {
     for provider in ["aescbc", "aesgcm", "secretbox"] {
         let keys = json!({"keys": [{"name": "a:b", "secret": format!("{}=", "A".repeat(43))}]});
         let config = json!({"kind": "EncryptionConfiguration", "resources": [{"providers": [{provider: keys}]}]});
@@ -132,7 +132,7 @@ fn no_prefix_of_a_ciphertext_decrypts_with_a_wrong_key() {
 }
 
 #[test]
-fn only_services_of_k3s_lose_their_addresses() {
+fn only_services_of_the_k3s_load_balancer_lose_their_addresses() {
     let mut converter = converter();
     for name in ["a", "b"] {
         let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"namespace": "n", "name": name},

@@ -1,4 +1,4 @@
-//! From the version in which kube-apiserver has stored a built-in object to the one in which Xebec does.
+//! Converts a built-in object from the version in which kube-apiserver has stored it to the version in which Xebec stores it.
 //!
 //! Upstream stores a kind as beta for a release after it became stable, CRDs always, and never rewrites an object by itself.
 //!
@@ -17,7 +17,7 @@ use crate::ConvertError;
 
 const BETA_CRD: &str = "apiextensions.k8s.io/v1beta1";
 
-/// Whether its fields are those of `v1`, except for what this module converts.
+/// Returns whether this version of a kind has the same fields as `v1`, except for those that this module converts.
 fn reads_as_v1(api_version: &str, kind: &str) -> bool {
     match api_version.split_once('/').unwrap_or_default() {
         ("flowcontrol.apiserver.k8s.io", version) => version.starts_with("v1beta"),
@@ -63,7 +63,7 @@ pub fn built_in(kind: &Kind, stored: &[u8]) -> Result<Value, ConvertError> {
     Ok(object)
 }
 
-/// Also returns the version that it was written in.
+/// Decodes a stored protobuf object, and returns it with the version that it was written in.
 fn from_protobuf(stored: &[u8], v1: &str) -> Result<(Value, String), ConvertError> {
     let read = |bytes: &[u8]| decode_protobuf(Schema::global(), bytes, ("", ""));
     let damaged = |error: ProtobufError| ConvertError::Damaged(error.to_string());
@@ -96,7 +96,7 @@ fn rename(object: &mut Value, from: &[&str], to: &[&str]) {
     }
 }
 
-/// In `v1beta1`, what all versions have in common stands once, in `spec`.
+/// Converts a CRD from `v1beta1`, which has the fields that all versions share only once, in `spec`, to `v1`.
 fn crd_to_v1(crd: &mut Value) {
     let Some(spec) = crd.get_mut("spec") else {
         return;
@@ -140,7 +140,8 @@ fn items<'a>(object: &'a mut Value, field: &str) -> impl Iterator<Item = &'a mut
         .flatten()
 }
 
-/// An empty selector selected no pod, and selects all in `v1`. Each version says the other's meaning with a reserved label.
+/// Converts a PodDisruptionBudget's selector to `v1`. An empty selector selected no pod before, and selects all pods in `v1`. Each version
+/// expresses the other's meaning with a reserved label.
 fn budget_to_v1(budget: &mut Value) {
     let reserved = |operator: &str| json!({"matchExpressions": [{"key": "pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match", "operator": operator}]});
     match budget.pointer_mut("/spec/selector") {

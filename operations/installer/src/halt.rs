@@ -1,4 +1,4 @@
-//! `xebec halt`: ends what a stopped server or agent has left running, and deletes its data if asked.
+//! `xebec halt`: stops the containers and other resources that a stopped server or agent has left running, and deletes its data if asked.
 
 use std::path::Path;
 

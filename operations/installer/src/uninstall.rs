@@ -77,7 +77,7 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
     Ok(())
 }
 
-/// Otherwise the other masters would count on this one's vote.
+/// Removes this master from the cluster, because the other masters would otherwise count on its vote.
 async fn leave_cluster(data_dir: &Path) -> Result<()> {
     let cluster = ClusterAccess::at(data_dir);
     let client = cluster.client().await?;

@@ -22,7 +22,7 @@ use change::Change;
 use health::Cluster;
 use remote::{Build, Remote};
 
-/// Machines that get the new version's file at the same time.
+/// The number of machines that receive the new version's file concurrently.
 const AT_ONCE: usize = 8;
 const UNCHANGED: &str = "nothing was changed";
 
@@ -160,7 +160,7 @@ fn in_order(mut changes: Vec<Change<'_>>) -> Vec<Change<'_>> {
     changes
 }
 
-/// The first file that runs on the machine; without files, its version before.
+/// Stages the first of `files` that runs on the machine. Without files, it stages the machine's previous version.
 async fn stage(remote: Remote<'_>, files: &[PathBuf]) -> Result<Build> {
     let mut rejections = Vec::new();
     for file in files {

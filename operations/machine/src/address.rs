@@ -1,4 +1,4 @@
-//! An address that comes late or changes, as with DHCP. While there is none, the check `address` fails.
+//! Handles an address that is assigned late or changes, as with DHCP. While there is none, the check `address` fails.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, UdpSocket};
@@ -10,9 +10,10 @@ use tokio::time::sleep;
 use crate::detect::{Assigned, Search, addresses};
 
 const POLL: Duration = Duration::from_secs(1);
-/// A new address on the same interface counts after so many polls.
+/// The number of polls after which a new address on the same interface counts as a change.
 const SAME_INTERFACE_POLLS: u32 = 3;
-/// One on another interface after so many: the first link may only be down for a moment.
+/// The number of polls after which a new address on another interface counts as a change. It is higher, because the first link may be down
+/// only for a moment.
 const OTHER_INTERFACE_POLLS: u32 = 60;
 
 fn check(health: &Health) -> Check {
@@ -23,7 +24,7 @@ fn check(health: &Health) -> Check {
     )
 }
 
-/// The default address, as soon as there is one.
+/// Waits until the machine has a default address, and returns it.
 pub async fn wait_for_address(search: &Search, health: &Health) -> IpAddr {
     let check = check(health);
     loop {
@@ -57,8 +58,8 @@ pub async fn wait_until_assigned(address: IpAddr, flag: &str, health: &Health) {
     check.pass();
 }
 
-/// Returns the new default address once the machine has lost `current`. As long as it has `current`, no change of routes
-/// counts, such as a VPN's.
+/// Waits until the machine has lost the address `current`, and returns the new default address. While it still has `current`, changes of
+/// routes, such as a VPN's, are ignored.
 pub async fn address_changed(
     current: IpAddr,
     interface: Option<String>,
@@ -99,14 +100,14 @@ fn is_link_local(address: IpAddr) -> bool {
 /// Decides from one poll after another whether the address has changed.
 #[derive(Default)]
 struct Change {
-    /// Where the current address was seen last.
+    /// The interface on which the current address was last seen.
     interface: Option<String>,
-    /// What would replace it, and in how many polls in a row.
+    /// The candidate address that would replace the current one, and the number of consecutive polls that have seen it.
     pending: Option<(Assigned, u32)>,
 }
 
 impl Change {
-    /// `held` is the interface that has the current address.
+    /// Records one poll, and returns the new address once it counts as a change. `held` is the interface that has the current address.
     fn observe(&mut self, held: Option<String>, candidate: Option<Assigned>) -> Option<IpAddr> {
         let before = self.pending.take();
         if held.is_some() {
@@ -131,7 +132,8 @@ impl Change {
 mod tests {
     use super::*;
 
-    /// Each phase: how many polls, whether eth0 has the current address, and the default address with its interface.
+    /// Simulates polls, and returns the number of the poll that detects a change. Each phase gives the number of polls, whether eth0 has
+    /// the current address, and the default address with its interface.
     fn changed_at(phases: &[(usize, bool, &str)]) -> Option<usize> {
         let mut change = Change::default();
         change.observe(Some("eth0".into()), None);
@@ -147,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_lasting_replacement_is_a_change() {
+    fn address_counts_as_changed_only_after_a_lasting_replacement() {
         let (new, other) = ("eth0 192.0.2.9", "wlan0 198.51.100.9");
         assert_eq!(changed_at(&[(9, false, new)]), Some(3), "a new DHCP lease");
         assert_eq!(changed_at(&[(99, false, ""), (9, false, new)]), Some(102));

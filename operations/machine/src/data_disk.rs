@@ -1,7 +1,7 @@
-//! A data disk that is mounted late, or not at all.
+//! Handles a data disk that is mounted late, or not at all.
 //!
-//! An empty mount point looks like a first start. So an installed service records beside its configuration that it has
-//! data, and from then on waits for them: it never founds a cluster or joins one a second time.
+//! An empty mount point looks like a first start. So an installed service records beside its configuration that it has data, and from then
+//! on waits for that data: it never creates or joins a cluster a second time.
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use crate::service::Service;
 const POLL: Duration = Duration::from_secs(1);
 /// Where local volumes are, below the data directory; often a link to a second disk.
 pub const VOLUMES: &str = "agent/storage";
-/// An unfinished restore, join or rejoin leaves one of these and no store; the next start completes it.
+/// The files of which an unfinished restore, join or rejoin leaves one, without a store. The next start completes the operation.
 const UNDER_WAY: [&str; 3] = [
     "server/staging/plan.json",
     "server/joined.json",
@@ -51,16 +51,16 @@ impl Missing {
 /// The data directory of a server or agent.
 pub struct DataDisk {
     data_dir: PathBuf,
-    /// What is there from the first successful start on.
+    /// A file in the data directory that exists from the first successful start on.
     file: PathBuf,
-    /// A link on the way to this must not dangle, either.
+    /// The path of the local volumes, which must not lead through a dangling link either.
     volumes: Option<PathBuf>,
-    /// None unless it is the installed service.
+    /// The file that records that the service has data, or `None` unless this process is the installed service.
     record: Option<PathBuf>,
 }
 
 impl DataDisk {
-    /// `config` is the process's `--config`.
+    /// Describes the data directory of `service`. `config` is the process's `--config`.
     pub fn new(service: Service, config: Option<&Path>, data_dir: &Path) -> Self {
         let is_installed = config.is_some_and(|config| config == service.config_file());
         Self {
@@ -99,7 +99,8 @@ impl DataDisk {
         check.pass();
     }
 
-    /// To be called once the machine is part of a cluster. A read-only `/etc` does not keep the service from running.
+    /// Records that the service has data. Call it once the machine is part of a cluster. A read-only `/etc` does not keep the service from
+    /// running.
     pub fn record(&self) {
         if let Some(record) = self.record.as_deref().filter(|r| !self.is_recorded(r))
             && let Err(error) = atomic_file::write(record, self.line(), 0o644)
@@ -117,7 +118,8 @@ impl DataDisk {
         self.file.exists() || under_way.any(|file| file.exists())
     }
 
-    /// Another `--data-dir` than the recorded one is a decision, not a missing disk.
+    /// Returns whether `record` names this data directory. A different `--data-dir` than the recorded one is a deliberate choice, not a
+    /// missing disk.
     fn is_recorded(&self, record: &Path) -> bool {
         std::fs::read(record).is_ok_and(|recorded| recorded == self.line())
     }
@@ -144,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_empty_directory_is_a_first_start_only_once() {
+    fn empty_data_directory_counts_as_a_first_start_only_once() {
         for service in Service::ALL {
             let root = tempfile::tempdir().unwrap();
             let disk = |data_dir: &str| DataDisk {
@@ -164,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dangling_link_at_any_level_is_named() {
+    fn dangling_link_at_any_level_of_the_path_is_reported() {
         for (service, link) in [
             (Service::SERVER, "data"),
             (Service::SERVER, "data/server"),

@@ -1,23 +1,24 @@
-//! Which of the machine's addresses is its own towards others, in either family.
+//! Detects the address by which other machines reach this one, in either IP family.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs, UdpSocket};
 
 /// An address and the name of its interface.
 pub(super) type Assigned = (String, IpAddr);
 
-/// `IFA_F_TEMPORARY`, `IFA_F_DADFAILED`, `IFA_F_DEPRECATED` and `IFA_F_TENTATIVE`.
+/// The flags of an address that is not stable: `IFA_F_TEMPORARY`, `IFA_F_DADFAILED`, `IFA_F_DEPRECATED` and `IFA_F_TENTATIVE`.
 const UNSTABLE: u32 = 0x01 | 0x08 | 0x20 | 0x40;
 
 /// Where an address is looked for if no flag names it.
 #[derive(Clone, Debug)]
 pub struct Search {
     pub is_ipv6: bool,
-    /// `--network-interface`
+    /// The interface that `--network-interface` names.
     pub interface: Option<String>,
 }
 
 impl Search {
-    /// The address of the given interface, or of the default route's, or else the only one. Nothing is sent.
+    /// Returns the address of the given interface, or else that of the default route's interface, or else the machine's only address. No
+    /// packet is sent.
     pub fn find(&self) -> Option<IpAddr> {
         self.assigned().map(|(_, address)| address)
     }
@@ -26,7 +27,7 @@ impl Search {
         self.choose(&lasting_addresses(), self.default_source())
     }
 
-    /// What the kernel would send from, and its interface.
+    /// Returns the source address that the kernel would use for the default route, and its interface.
     fn default_source(&self) -> Option<Assigned> {
         let (any, anywhere): (IpAddr, IpAddr) = if self.is_ipv6 {
             (
@@ -97,7 +98,8 @@ fn lasting_addresses() -> Vec<Assigned> {
     ipv4.chain(ipv6.lines().filter_map(lasting_ipv6)).collect()
 }
 
-/// A line of `/proc/net/if_inet6`, if its address has global scope, can be used already and is no privacy address.
+/// Parses a line of `/proc/net/if_inet6`, and returns its address if that has global scope, is already usable, and is not a privacy
+/// address.
 fn lasting_ipv6(line: &str) -> Option<Assigned> {
     let fields: Vec<&str> = line.split_whitespace().collect();
     let [address, _, _, "00", flags, interface] = fields[..] else {
@@ -113,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lasting_address_of_the_right_interface_is_chosen() {
+    fn stable_address_of_the_right_interface_is_chosen() {
         let table = "fd010000000000000000000000000077 02 40 00 01 eth0
                      fe800000000000000000000000000001 02 40 20 80 eth0
                      fd010000000000000000000000000001 02 40 00 80 eth0

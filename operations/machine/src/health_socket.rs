@@ -23,7 +23,7 @@ use crate::process::notify_status;
 const TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_secs(1);
 
-/// What the process reports. A part that it does not run is `None`.
+/// The health report of a server or agent process. A part that the process does not run is `None`.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     pub name: String,
@@ -31,7 +31,7 @@ pub struct Report {
     pub node: Option<Vec<Problem>>,
 }
 
-/// Serves until the result is dropped.
+/// Serves the health report on the abstract socket until the returned handle is dropped.
 pub fn serve(
     data_dir: &Path,
     name: &str,
@@ -99,14 +99,16 @@ async fn report_to_systemd([master, node]: &[Health; 2]) {
     }
 }
 
-/// An abstract socket has no permissions, so both sides check who the other is.
+/// Returns whether the peer is root or this process's user. An abstract socket has no permissions, so both sides check the other's
+/// identity.
 fn is_trusted(stream: &UnixStream) -> bool {
     let own = rustix::process::geteuid().as_raw();
     let peer = stream.peer_cred();
     peer.is_ok_and(|peer| peer.uid() == 0 || peer.uid() == own)
 }
 
-/// A hash, since a name has at most 107 bytes. Links are not resolved: they may lead to a disk that is missing.
+/// Returns the socket's name for a data directory. It is a hash, because a name has at most 107 bytes. Links are not resolved, because they
+/// may lead to a missing disk.
 fn socket_name(data_dir: &Path) -> String {
     let path = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
     let path: PathBuf = path.components().collect();

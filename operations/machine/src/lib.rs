@@ -32,7 +32,7 @@ pub fn time_zone() -> String {
     name.unwrap_or("UTC").to_owned()
 }
 
-/// Whether this machine is the one with that address.
+/// Returns whether `address` is assigned to this machine.
 pub fn has_address(address: IpAddr) -> bool {
     address.is_loopback() || detect::addresses().any(|(_, own)| own == address)
 }
@@ -42,7 +42,7 @@ pub fn fixed_address(given: Option<IpAddr>, bound: IpAddr) -> Option<IpAddr> {
     given.or((!bound.is_unspecified()).then_some(bound))
 }
 
-/// Runs one of the machine's programs; what it printed.
+/// Runs one of the machine's programs, and returns its output.
 pub fn output(program: &str, arguments: &[&str]) -> Result<String> {
     let path =
         node::find_program(program).with_context(|| format!("{program} is not installed"))?;
@@ -57,7 +57,7 @@ pub fn output(program: &str, arguments: &[&str]) -> Result<String> {
     Ok(String::from_utf8_lossy(&ran.stdout).trim().to_owned())
 }
 
-/// Whether this process may do what running containers needs.
+/// Returns whether this process is root, which running containers requires.
 pub fn is_root() -> bool {
     std::fs::metadata("/proc/self").is_ok_and(|own| std::os::unix::fs::MetadataExt::uid(&own) == 0)
 }

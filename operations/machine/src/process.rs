@@ -1,4 +1,4 @@
-//! The process among others: signals, and what systemd wants to know.
+//! The process's interaction with the system: signals, and notifications to systemd.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -10,7 +10,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// How long systemd may take to say whether the system is stopping.
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(30);
-/// What the service gets for its own stop after that of its pods, as its unit's `TimeoutStopSec`.
+/// The time that the service gets for its own stop after its pods have stopped, the same as its unit's `TimeoutStopSec`.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// SIGTERM and SIGINT: the first asks for a clean stop, a second one stops at once.
@@ -37,8 +37,8 @@ impl StopSignals {
     }
 }
 
-/// Raises the soft limit of open files to the hard one, as Go's programs do: the soft one is low for the sake of old programs
-/// that cannot use many.
+/// Raises the soft limit on open files to the hard limit, as Go programs do. The soft limit is low only for the sake of old programs that
+/// cannot use many files.
 pub fn raise_file_limit() {
     let now = getrlimit(Resource::Nofile);
     let raised = Rlimit {
@@ -49,8 +49,8 @@ pub fn raise_file_limit() {
     let _ = setrlimit(Resource::Nofile, raised);
 }
 
-/// Has the kernel kill every container before this process, which holds the store and the agent, and before containerd, which
-/// inherits the score. The systemd units set the same.
+/// Lowers the OOM score, so that the kernel kills every container before this process, which holds the store and the agent, and before
+/// containerd, which inherits the score. The systemd units set the same score.
 pub fn lower_oom_score() {
     // It needs CAP_SYS_RESOURCE. Without that, containers get no score below ours either.
     let _ = std::fs::write("/proc/self/oom_score_adj", "-999");
@@ -102,7 +102,7 @@ pub async fn stop_pods_at_shutdown(shutdown: &node::Shutdown) {
     }
 }
 
-/// As root, systemctl needs no D-Bus daemon.
+/// Returns whether the system is shutting down, according to systemctl. As root, systemctl needs no D-Bus daemon.
 async fn system_is_stopping() -> bool {
     let Some(systemctl) = node::find_program("systemctl") else {
         return false;

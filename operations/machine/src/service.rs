@@ -20,11 +20,11 @@ pub use systemd::runs as systemd_runs;
 pub const CONFIG_DIR: &str = "/etc/xebec";
 /// The default of `--offline-key-file`.
 pub const OFFLINE_KEY: &str = "/etc/xebec/offline.key";
-/// Where a package has the binary.
+/// The path at which a package installs the binary.
 pub const PACKAGED: &str = "/usr/bin/xebec";
-/// Where it is without a package.
+/// The path at which the binary is installed without a package.
 pub const LOCAL: &str = "/usr/local/bin/xebec";
-/// Where it is if `/usr` is read-only.
+/// The path at which the binary is installed if `/usr` is read-only.
 pub const OPT: &str = "/opt/bin/xebec";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub enum State {
 
 /// What commands need of an init system, for one service.
 pub trait InitSystem: Send + Sync {
-    /// Whether the machine was booted with it.
+    /// Returns whether the machine was booted with this init system.
     fn is_booted(&self) -> bool;
     /// Writes the service's definition, and returns whether it has changed. The service must wait for the disks of both directories.
     fn install(&self, program: &str, data_dir: &Path, local_storage: Option<&Path>)
@@ -46,25 +46,25 @@ pub trait InitSystem: Send + Sync {
     fn enable(&self) -> Result<()>;
     /// Stops and disables the service, and removes its definition.
     fn uninstall(&self) -> Result<()>;
-    /// Does not wait until the service is ready.
+    /// Restarts the service, without waiting until it is ready.
     fn restart(&self) -> Result<()>;
     fn stop(&self) -> Result<()>;
-    /// With an id that changes at each start.
+    /// Returns an id that changes at each start of the service, and the service's state.
     fn state(&self) -> Result<(String, State)>;
     fn pid(&self) -> Option<u32>;
     /// The command that prints the end of the log.
     fn log_command(&self, lines: usize) -> String;
     /// Where an operator finds the log.
     fn log_hint(&self) -> String;
-    /// What an operator types for an action such as `stop`.
+    /// Returns the command line that an operator types for an action such as `stop`.
     fn command(&self, action: &str) -> String;
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Service {
-    /// The subcommand that it runs.
+    /// The subcommand that the service runs.
     pub role: &'static str,
-    /// Its unit, for a binary at [`LOCAL`].
+    /// The text of the service's unit, for a binary at [`LOCAL`].
     pub unit: &'static str,
 }
 
@@ -83,7 +83,7 @@ impl Service {
     };
     pub const ALL: [Self; 3] = [Self::SERVER, Self::AGENT, Self::WITNESS];
 
-    /// Those that this machine is configured for.
+    /// Returns the services that this machine is configured for.
     pub fn configured() -> impl Iterator<Item = Self> {
         Self::ALL
             .into_iter()
@@ -107,12 +107,12 @@ impl Service {
         self.config_file().with_extension("env")
     }
 
-    /// Names the data directory once the service has data there.
+    /// Returns the path of the file that records the data directory once the service has data there.
     pub fn data_dir_record(self) -> PathBuf {
         self.config_file().with_extension("data-dir")
     }
 
-    /// The data directory of its configuration.
+    /// Returns the data directory that the service's configuration sets.
     pub fn data_dir(self) -> Result<PathBuf> {
         let flag = Flag {
             name: "data-dir".into(),
@@ -139,7 +139,7 @@ impl Service {
         Path::new(&format!("/lib/systemd/system/{}.service", self.name())).exists()
     }
 
-    /// The service under this machine's init system. In an image that is being built, that is the one that is installed.
+    /// Returns the service under this machine's init system. In an image that is being built, that is the installed init system.
     pub fn init(self) -> Box<dyn InitSystem> {
         let has = |program| node::find_program(program).is_some();
         if !systemd_runs() && (openrc::runs() || has("openrc-run") && !has("systemctl")) {
@@ -149,13 +149,13 @@ impl Service {
         }
     }
 
-    /// Advice for when it does not respond.
+    /// Returns advice on where to look if the service does not respond.
     pub fn where_to_look(self) -> String {
         let init = self.init();
         format!("see `{}` and `{}`", init.command("status"), init.log_hint())
     }
 
-    /// The end of what it has logged.
+    /// Returns the end of the service's log.
     pub fn log(self) -> String {
         output("sh", &["-c", &self.init().log_command(8)]).unwrap_or_default()
     }
@@ -167,7 +167,7 @@ pub fn is_read_only(file: &Path) -> bool {
     mounted.is_some_and(|mounted| mounted.f_flag.contains(StatVfsMountFlags::RDONLY))
 }
 
-/// Writes a file if it differs; whether it did.
+/// Writes a file if its content differs, and returns whether it did.
 pub fn install_file(file: &Path, content: &[u8], mode: u32) -> Result<bool> {
     if fs::read(file).is_ok_and(|there| there == content) {
         return Ok(false);

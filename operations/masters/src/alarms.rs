@@ -5,11 +5,11 @@ use std::time::Duration;
 use raft_store::{Alarm, AlarmKind, Store};
 use tokio::time::sleep;
 
-/// Also how much history is kept while the quota is used up.
+/// The interval at which alarms are checked. It is also how much history is kept while the quota is used up.
 const PERIOD: Duration = Duration::from_secs(3);
 const LARGE_OBJECT_BYTES: u64 = 2 << 20;
 
-/// Who has raised an alarm.
+/// The member that has raised an alarm.
 #[derive(Clone, Copy, Debug)]
 enum Owner {
     Own,
@@ -18,7 +18,7 @@ enum Owner {
     Removed,
 }
 
-/// Each master has its own quota, so it decides about its own alarm as long as it responds.
+/// Returns whether an alarm should be cleared. Each master has its own quota, so it decides about its own alarm as long as it responds.
 fn is_obsolete(kind: AlarmKind, owner: Owner, has_space: bool) -> bool {
     match (kind, owner) {
         (_, Owner::Removed) => true,
@@ -27,14 +27,15 @@ fn is_obsolete(kind: AlarmKind, owner: Owner, has_space: bool) -> bool {
     }
 }
 
-/// A tenth must be free, and room for a large object, or the next few writes would raise the alarm again. A quota of 0 is none.
-/// More than a fifth might never become free, because a compaction merges all files only above four fifths.
+/// Returns whether the store is far enough below its quota to clear the alarm. A tenth must be free, and room for a large object, or the
+/// next few writes would raise it again. A quota of 0 means no quota. More than a fifth might never become free, because a compaction
+/// merges all files only above four fifths.
 fn has_space(used_bytes: u64, quota_bytes: u64) -> bool {
     quota_bytes == 0
         || used_bytes + LARGE_OBJECT_BYTES.clamp(quota_bytes / 10, quota_bytes / 5) < quota_bytes
 }
 
-/// Runs until it is dropped.
+/// Periodically clears the store's obsolete alarms, until the future is dropped.
 pub(crate) async fn keep_clearing(store: &Store, quota_bytes: u64) {
     loop {
         let revision = store.revision();
@@ -51,7 +52,7 @@ pub(crate) async fn keep_clearing(store: &Store, quota_bytes: u64) {
     }
 }
 
-/// One round. A master runs it before the first write of its start.
+/// Clears the store's obsolete alarms once. A starting master runs it before its first write.
 pub async fn clear_obsolete(store: &Store, quota_bytes: u64) {
     for Alarm { member_id, kind } in store.known_alarms() {
         let status = store.status();
@@ -81,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_alarm_goes_with_its_cause() {
+    fn alarm_is_cleared_when_its_cause_is_gone() {
         use AlarmKind::{Corrupt, NoSpace};
         for (kind, owner, used, quota, expected) in [
             (NoSpace, Owner::Own, 95, 100, false),

@@ -33,32 +33,33 @@ pub use format::{restore, status};
 
 /// The wait after a snapshot that failed, unless the next one is due sooner.
 const RETRY: Duration = Duration::from_secs(300);
-/// Timers follow neither a clock that is set nor a machine that sleeps.
+/// The longest single sleep of the snapshot schedule. It is short because timers follow neither changes of the clock nor a machine that
+/// sleeps.
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
 /// How soon a snapshot that was taken on demand is reported.
 const ON_DEMAND_PERIOD: Duration = Duration::from_secs(3);
-/// A snapshot leaves this much of its disk free: the store may share it.
+/// The disk space that a snapshot must leave free, since the store may share the disk.
 const SPARE_BYTES: u64 = 256 << 20;
 
 /// What a master reports about its snapshots.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Report {
-    /// When the last one was taken that passed its check.
+    /// The time of the last snapshot that passed its check.
     pub last_good: Option<Timestamp>,
     /// Why the last attempt failed.
     pub error: Option<String>,
     /// When `xebec snapshot save` last wrote into the directory. The schedule does not count it.
     #[serde(skip)]
     last_on_demand: Option<Timestamp>,
-    /// None if continuous backup is turned off.
+    /// The status of the continuous backup, or `None` if it is turned off.
     pub continuous: Option<continuous::Status>,
     #[serde(skip)]
     progress: Option<Arc<continuous::Progress>>,
 }
 
 impl Report {
-    /// The report for people, to whom every snapshot counts.
+    /// Returns the report as it is shown to people, in which on-demand snapshots count too.
     pub(crate) fn current(&self) -> Self {
         Self {
             last_good: self.last_good.max(self.last_on_demand),
@@ -68,7 +69,7 @@ impl Report {
     }
 }
 
-/// A file or an object, ordered by age.
+/// A saved snapshot, as a file or as an object in a bucket. Snapshots sort by age.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct Saved {
     pub time: Timestamp,
@@ -86,7 +87,7 @@ impl Saved {
 pub struct ScheduleOptions {
     pub is_enabled: bool,
     pub schedule: Schedule,
-    /// `DATA_DIR/server/snapshots` if none is given.
+    /// The directory for snapshots; `DATA_DIR/server/snapshots` if none is given.
     pub directory: Option<PathBuf>,
     /// How many snapshots are kept in the directory; 0 keeps all.
     pub retention: usize,
@@ -95,15 +96,15 @@ pub struct ScheduleOptions {
     pub continuous: Option<continuous::Options>,
 }
 
-/// The work of a master's backups.
+/// The background tasks of a master's backups.
 pub struct Tasks {
-    /// Runs until it is dropped.
+    /// The task that takes the backups, which runs until it is dropped.
     pub run: BoxFuture<'static, ()>,
     /// Uploads the last changes to the continuous backup. Await it after `run` was dropped, and before the store stops.
     pub flush: BoxFuture<'static, ()>,
 }
 
-/// The report, and the work that keeps it current. None if snapshots are turned off.
+/// Sets up scheduled snapshots, and returns their report and the tasks that keep it current. Returns `None` if snapshots are turned off.
 pub fn schedule(
     options: ScheduleOptions,
     store: &Store,
@@ -227,7 +228,7 @@ async fn take(folder: &Folder, store: &Store, report: &watch::Sender<Report>) ->
     aside(folder, move |folder| folder.prune(now)).await
 }
 
-/// The directory may be on a network, and slow.
+/// Runs `work` on the snapshot directory in a blocking thread, since the directory may be on a network, and slow.
 async fn aside<T: Send + 'static>(
     folder: &Folder,
     work: impl FnOnce(&Folder) -> Result<T> + Send + 'static,

@@ -1,4 +1,4 @@
-//! What must be the same on all masters: CAs, keys and settings, as files below `DATA_DIR/server`.
+//! The CAs, keys and settings that must be the same on all masters, as files below `DATA_DIR/server`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,7 +13,7 @@ use file_util::text_file;
 use pki::{CA_RETIRED, ROTATED_FILES, RotatedFiles};
 use serde::{Deserialize, Serialize};
 
-/// The files. One that is not there is not handed over; an additional one is a further row.
+/// The files of the bundle. A file that does not exist is not handed over. To add a file, add a row.
 const FILES: &[&str] = &[
     "tls/ca.crt",
     "tls/ca.key",
@@ -33,9 +33,9 @@ const FILES: &[&str] = &[
     super::settings::FILE,
     super::server_token::FILE,
 ];
-/// What a master is about to write of a change of CA or keys, whole; there only while it does.
+/// The journal file with the complete change of CA or keys that a master is about to write. It exists only during that write.
 const TAKING_OVER: &str = "tls/taking-over.json";
-/// What a cluster cannot be without.
+/// The files that every bundle must have.
 const NEEDED: [&str; 2] = ["tls/ca.crt", "tls/ca.key"];
 
 /// The files' contents by their paths, in hexadecimal digits.
@@ -44,7 +44,7 @@ const NEEDED: [&str; 2] = ["tls/ca.crt", "tls/ca.key"];
 pub struct Bundle(BTreeMap<String, String>);
 
 impl Bundle {
-    /// Reads what is there below `server`.
+    /// Reads the bundle's files that exist below `server`.
     pub fn read(server: &Path) -> Result<Self> {
         let mut files = BTreeMap::new();
         for name in FILES {
@@ -79,7 +79,7 @@ impl Bundle {
         serde_json::to_vec(self).expect("texts are JSON")
     }
 
-    /// The cluster's CAs that are trusted, PEM; the one that signs first.
+    /// Returns the cluster's trusted CAs in PEM, with the CA that signs first.
     pub fn ca(&self) -> Result<Vec<u8>> {
         let ca = self.0.get(NEEDED[0]).context("no CA")?;
         hex::decode(ca).context("the CA")
@@ -94,7 +94,7 @@ impl Bundle {
         Ok(knows_ca(&text, hash))
     }
 
-    /// What a change of CA or keys replaces.
+    /// Returns the bundle's files that a rotation of CA or keys replaces.
     pub fn rotated(&self) -> Result<RotatedFiles> {
         let mut files = RotatedFiles::new();
         for name in ROTATED_FILES {
@@ -106,7 +106,7 @@ impl Bundle {
         Ok(files)
     }
 
-    /// The same bundle with these files replaced.
+    /// Returns this bundle with these files replaced.
     pub fn with_rotated(mut self, files: &RotatedFiles) -> Self {
         for name in ROTATED_FILES {
             let path = format!("tls/{name}");
@@ -118,7 +118,7 @@ impl Bundle {
         self
     }
 
-    /// Writes all files below `server`, keys and all for their owner only.
+    /// Writes all files below `server`, each readable only by its owner.
     pub fn write(&self, server: &Path) -> Result<()> {
         for (name, content) in &self.0 {
             let path = server.join(name);
@@ -128,7 +128,7 @@ impl Bundle {
         Ok(())
     }
 
-    /// Appends the root keys that `server` lacks: a snapshot's Secrets may need one that was taken out since.
+    /// Appends the root keys that `server` lacks, since a snapshot's Secrets may need a key that has since been removed.
     pub fn add_root_keys(&self, server: &Path) -> Result<()> {
         let path = server.join(ENCRYPTION_KEY_FILE);
         let ours = self
@@ -154,7 +154,8 @@ impl Bundle {
         Ok(())
     }
 
-    /// Writes what a change of CA or keys has replaced below `server`, all of it even over a crash; whether anything differed.
+    /// Writes the files that a rotation of CA or keys has replaced below `server`, completely even across a crash. Returns whether anything
+    /// differed.
     pub fn write_rotated(&self, server: &Path) -> Result<bool> {
         let wanted = self.rotated()?;
         if read_rotated(server)? == wanted {
@@ -183,7 +184,7 @@ fn read_rotated(server: &Path) -> Result<RotatedFiles> {
     Ok(held)
 }
 
-/// Ends what [`Bundle::write_rotated`] began: a CA must meet its own key, whatever a crash left.
+/// Completes a [`Bundle::write_rotated`] that a crash has interrupted, so that each CA matches its own key.
 pub fn complete(server: &Path) -> Result<()> {
     let begun = server.join(TAKING_OVER);
     let wanted: RotatedFiles = match fs::read(&begun) {
@@ -265,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_taken_over_whole_even_over_a_crash() {
+    fn rotation_is_written_completely_even_across_a_crash() {
         let directory = tempfile::tempdir().unwrap();
         let server = directory.path();
         for name in [
@@ -293,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_files_are_refused() {
+    fn bundle_with_missing_or_unknown_files_is_refused() {
         let check = |json: &str, expect: &str| {
             let error = Bundle::from_json(json.as_bytes()).unwrap_err().to_string();
             assert!(error.contains(expect), "{error}");

@@ -19,7 +19,7 @@ pub const PATH: &str = "/xebec/certificates";
 /// The handler for this master's certificates.
 pub struct CertificatesApi {
     pub store: Store,
-    /// `DATA_DIR/server`
+    /// The path of `DATA_DIR/server`.
     pub server: PathBuf,
     pub pki: Pki,
 }
@@ -86,7 +86,7 @@ impl CertificatesApi {
     }
 }
 
-/// When each of this master's certificates ends.
+/// Returns the expiry time of each of this master's certificates, as JSON.
 fn files(tls: &Path) -> Value {
     let folders = [tls.to_owned(), tls.join("etcd")]
         .into_iter()

@@ -11,9 +11,9 @@ use crate::{reset, settings, stored_keys};
 
 pub struct Contents {
     pub revision: Revision,
-    /// Secrets are decrypted.
+    /// The snapshot's objects, with Secrets decrypted.
     pub objects: Vec<Entry>,
-    /// Snapshots of versions before 0.3 have none.
+    /// The cluster's settings. Snapshots of versions before 0.3 have none.
     pub settings: Option<ClusterSettings>,
 }
 

@@ -11,15 +11,15 @@ use serde_json::Value;
 use crate::heartbeat;
 use crate::json_key::{self, KeyError};
 
-/// Exists below `DATA_DIR/server` while the cluster is a copy, for commands that do not ask the store.
+/// The marker file that exists below `DATA_DIR/server` while the cluster is a copy, for commands that do not ask the store.
 pub(crate) const FILE: &str = "copy";
 
 /// Why a copy uploads no snapshot.
 pub const NO_UPLOAD: &str =
     "this cluster is a copy, and uploads no snapshot until `xebec cluster promote`";
 
-/// The fields that hold addresses of the original: the prefix of the keys, the object in each value, and its field. A node that is
-/// pointed to the copy reports its own again.
+/// The fields that hold addresses of the original cluster, each as the prefix of the keys, the object in each value, and its field. A node
+/// that is pointed to the copy reports its own addresses again.
 #[rustfmt::skip]
 const ADDRESS_FIELDS: [(&str, &str, &str); 3] = [
     ("/registry/minions/", "/status", "addresses"),
@@ -32,7 +32,7 @@ pub fn is_copy(server: &Path) -> bool {
     server.join(FILE).exists()
 }
 
-/// In effect until the copy is promoted.
+/// Returns the isolation of a cluster that is a copy, which is in effect until the copy is promoted.
 pub fn isolation(server: PathBuf) -> Isolation {
     Isolation::when(move || is_copy(&server))
 }

@@ -15,10 +15,10 @@ use crate::version::{self, Version};
 pub const DATA_DIR: &str = "/var/lib/xebec";
 /// The directories that Xebec makes in a data directory.
 const PARTS: [&str; 3] = ["server", "agent", "witness"];
-/// What only k3s keeps in its data directory, whose parts have the same names.
+/// The paths that only k3s has in its data directory, whose top-level parts have the same names as Xebec's.
 const OF_K3S: [&str; 2] = ["server/cred", "agent/k3scontroller.kubeconfig"];
 const VERSION: &str = "version";
-/// A process that was killed has ended within this.
+/// How long to wait for a killed process to exit and release the data directory.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Refuses data of k3s, or of a version that is too far ahead of this program's.
@@ -50,7 +50,7 @@ fn recorded(folder: &Path) -> Result<Option<Version>> {
         .with_context(|| format!("cannot read {}", path.display()))
 }
 
-/// Makes a part's directory and records this version in it. The directory counts as used while the response is open.
+/// Creates a part's directory and records this version in it. The data directory counts as in use while the returned file is open.
 pub fn open(data_dir: &Path, part: &str) -> Result<File> {
     let folder = data_dir.join(part);
     atomic_file::private_folder(&folder)?;
@@ -75,7 +75,7 @@ pub fn open(data_dir: &Path, part: &str) -> Result<File> {
     Ok(used)
 }
 
-/// Keeps servers and agents out while the response is open; an error if one runs there.
+/// Locks the data directory, which keeps servers and agents out while the returned file is open. Fails if a server or agent runs there.
 pub fn seize(data_dir: &Path) -> Result<File> {
     let name = data_dir.display();
     let directory = File::open(data_dir).with_context(|| format!("cannot open {name}"))?;

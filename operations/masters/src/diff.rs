@@ -14,7 +14,7 @@ use crate::contents::objects;
 use crate::{reset, staging};
 pub use export::prepare_export;
 
-/// These change all the time, and nobody restores them.
+/// The key prefixes that the diff ignores: their objects change all the time, and nobody restores them.
 const LEFT_OUT: [&[u8]; 3] = [
     b"/registry/events/",
     b"/registry/leases/",
@@ -25,26 +25,26 @@ const LEFT_OUT: [&[u8]; 3] = [
 pub enum Kind {
     OnlyInOldData,
     Changed,
-    /// The old data may have deleted it.
+    /// The object exists only in the cluster. It may have been deleted in the old data.
     OnlyInCluster,
 }
 
 pub struct Difference {
     pub kind: Kind,
-    /// As the old data has it, or else the cluster.
+    /// The object as the old data stores it, or as the cluster stores it if the old data lacks it.
     pub entry: Entry,
 }
 
 pub struct Diff {
-    /// The newest first.
+    /// The differing objects, newest first.
     pub differences: Vec<Difference>,
     /// Why the old data could not be read completely.
     pub damage: Option<String>,
 }
 
 impl Diff {
-    /// Compares `old_data` with a `snapshot` of the cluster of the master in `server`. Only `scratch` is written, which the caller
-    /// removes.
+    /// Compares `old_data` with a `snapshot` of the cluster that the master in `server` belongs to. It writes only to `scratch`, which the
+    /// caller removes.
     pub fn of(server: &Path, old_data: &Path, snapshot: &Path, scratch: &Path) -> Result<Self> {
         let name = old_data.display();
         ensure!(
@@ -66,7 +66,8 @@ impl Diff {
     }
 }
 
-/// An object that the cluster created beyond `old_revision` cannot have been in the old data, and is no difference.
+/// Returns the differences between the `old` and the `current` objects. An object that the cluster created after `old_revision` cannot have
+/// been in the old data, so it does not count as a difference.
 fn compare(old: Vec<Entry>, old_revision: Revision, current: Vec<Entry>) -> Vec<Difference> {
     let mut current =
         BTreeMap::from_iter(current.into_iter().map(|entry| (entry.key.clone(), entry)));

@@ -1,5 +1,5 @@
-//! A master's health check `disk`: its own disk, and whatever else makes the store refuse writes. While the disk is low, the node
-//! on this machine gets a share of the store's reserve to end pods with.
+//! A master's health check `disk`, which covers its own disk and any other condition that makes the store reject writes. While the disk is
+//! low, the node on this machine gets a share of the store's reserved disk space, so that it can terminate pods.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,9 +10,10 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// A disk that was not measured for this long does not respond.
+/// The age of the last measurement after which the disk is reported as unresponsive.
 const STALE_AFTER: Duration = Duration::from_secs(8);
-/// The container runtime writes a container's exit status before its pod can be removed. This covers a usual grace period.
+/// How long the store shares its reserved disk space after a pod begins to terminate. The container runtime must write a container's exit
+/// status before its pod can be removed. This time covers a usual grace period.
 const SHARE_RESERVE_FOR: Duration = Duration::from_secs(120);
 
 const FIX_QUOTA: &str = "unless a master's disk is full, the store has reached its quota: delete objects, or raise \
@@ -23,7 +24,7 @@ const FIX_DAMAGE: &str = "this master repairs itself once the other voters have 
 const FIX_CORRUPT: &str =
     "run `xebec member remove` for that master, then `xebec cluster rejoin` on it";
 
-/// Reports until `stop`.
+/// Reports the state of the disk and the store's alarms to `health` until `stop` is cancelled.
 pub async fn monitor(
     store: Store,
     server: PathBuf,
@@ -72,7 +73,7 @@ async fn report(store: &Store, server: &Path, check: &Check) {
     }
 }
 
-/// Cause and fix.
+/// Returns the cause and the fix of the disk's problem, if it has one.
 fn disk_problem(disk: &DiskStatus, server: &Path) -> Option<(String, String)> {
     let path = server.display();
     if disk.age > STALE_AFTER || disk.hung.is_some() {
@@ -103,7 +104,7 @@ fn disk_problem(disk: &DiskStatus, server: &Path) -> Option<(String, String)> {
     ))
 }
 
-/// Cause and fix.
+/// Returns the cause and the fix of the most severe alarm, if any is raised.
 fn alarm_problem(alarms: &[Alarm], name: impl Fn(u64) -> String) -> Option<(String, String)> {
     let worst = alarms.iter().max_by_key(|alarm| alarm.kind)?;
     let master = name(worst.member_id);
@@ -119,7 +120,7 @@ fn alarm_problem(alarms: &[Alarm], name: impl Fn(u64) -> String) -> Option<(Stri
     })
 }
 
-/// Pods are watched only while the disk is low.
+/// Shares the store's reserved disk space while pods of this node terminate. Pods are watched only while the disk is low.
 async fn share_reserve(store: &Store) {
     loop {
         sleep(PERIOD).await;
@@ -137,7 +138,7 @@ async fn share_reserve(store: &Store) {
     }
 }
 
-/// Ends with the watch.
+/// Watches pods, and shares the store's reserved disk space whenever a pod of this node is terminating. Returns when the watch ends.
 async fn share_while_pods_terminate(store: &Store) -> Option<()> {
     let status = store.status();
     let own = status.members.iter().find(|m| m.id == status.member_id)?;
@@ -168,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_state_of_the_disk_has_its_words() {
+    fn every_disk_state_has_its_own_problem_message() {
         let cause = |change: fn(&mut DiskStatus)| {
             let mut disk = DiskStatus::default();
             change(&mut disk);
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn the_worst_alarm_is_named_with_its_master() {
+    fn most_severe_alarm_is_reported_with_the_name_of_its_master() {
         let alarms = [(1, AlarmKind::Corrupt), (2, AlarmKind::NoSpace)];
         let alarms = alarms.map(|(member_id, kind)| Alarm { member_id, kind });
         let cause = |alarms| alarm_problem(alarms, |id| format!("m{id}")).map(|(cause, _)| cause);

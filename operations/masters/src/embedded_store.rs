@@ -22,7 +22,7 @@ use essential::is_essential;
 pub struct EmbeddedStore {
     store: store::Store,
     applied: watch::Receiver<Revision>,
-    /// `DATA_DIR/server`
+    /// The path of `DATA_DIR/server`.
     server: PathBuf,
     versions: Versions,
 }
@@ -46,8 +46,8 @@ impl EmbeddedStore {
         }
     }
 
-    /// A revision never changes, so a member that has applied it reads it without a round trip to the leader.
-    /// Revision 0 means the newest one, which only the leader knows.
+    /// Returns whether this member has applied revision `at`. A revision never changes, so the member can then read it without a round trip
+    /// to the leader. Revision 0 means the newest one, which only the leader knows.
     fn has_applied(&self, at: Revision) -> bool {
         (1..=*self.applied.borrow()).contains(&at)
     }
@@ -65,7 +65,7 @@ fn parse_fence(fence: &[u8]) -> Result<store::Fence, StoreError> {
     Ok(store::Fence::term(u64::from_be_bytes(term)))
 }
 
-/// The store counts in i64 as etcd does; its revisions are never negative.
+/// Converts the store's revision, an `i64` as in etcd that is never negative, to the control plane's type.
 fn revision(revision: i64) -> Revision {
     revision.max(0) as Revision
 }
@@ -167,9 +167,9 @@ fn event(event: &store::Event) -> StoreEvent {
     }
 }
 
-/// What the journal has added to a transaction. It does not count against the limit on an object's size.
+/// Returns the number of bytes that the journal has added to a transaction. They do not count against the limit on an object's size.
 fn journal_bytes(txn: &Txn) -> usize {
-    /// More than the encoding of an operation adds.
+    /// An upper bound on the bytes that the encoding of one operation adds.
     const OVERHEAD: usize = 32;
     let sizes = txn.then.iter().map(|op| match op {
         Op::Put { key, value, .. } if key.starts_with(history::PREFIX.as_bytes()) => {

@@ -10,12 +10,13 @@ use rand::Rng;
 /// The format version: the first byte of the encrypted data.
 const VERSION: u8 = 1;
 const SALT_BYTES: usize = 16;
-/// A generated secret holds 82 random bits, and a weak pre-shared token gets a warning, so this need not be many.
+/// The number of PBKDF2 iterations. It need not be high, because a generated secret holds 82 random bits and a weak pre-shared token gets a
+/// warning.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(100_000).expect("it is not zero");
 /// Additional authenticated data, so that no other ciphertext is mistaken for a key bundle.
 const PURPOSE: &[u8] = b"xebec masters bundle";
 
-/// `VERSION | salt | nonce | ciphertext and tag`
+/// Encrypts `plain` with a key derived from `secret`. The result is `VERSION | salt | nonce | ciphertext and tag`.
 pub fn encrypt(secret: &str, plain: &[u8]) -> Result<Vec<u8>> {
     let mut salt = [0; SALT_BYTES];
     rand::rng().fill(&mut salt);
@@ -30,7 +31,7 @@ pub fn encrypt(secret: &str, plain: &[u8]) -> Result<Vec<u8>> {
     Ok(encrypted)
 }
 
-/// The plaintext, if the secret is the right one.
+/// Decrypts the output of [`encrypt`]. Fails if `secret` is wrong.
 pub fn decrypt(secret: &str, encrypted: &[u8]) -> Result<Vec<u8>> {
     let (version, rest) = encrypted
         .split_first()
@@ -52,12 +53,12 @@ pub fn decrypt(secret: &str, encrypted: &[u8]) -> Result<Vec<u8>> {
     Ok(plain.to_vec())
 }
 
-/// As [`encrypt`], in hexadecimal digits.
+/// Encrypts a string like [`encrypt`], and returns the result in hexadecimal.
 pub fn encrypt_text(secret: &str, plain: &str) -> Result<String> {
     encrypt(secret, plain.as_bytes()).map(hex::encode)
 }
 
-/// None if the secret is wrong or the text is damaged.
+/// Decrypts the output of [`encrypt_text`]. Returns `None` if the secret is wrong or the text is damaged.
 pub fn decrypt_text(secret: &str, encrypted: &str) -> Option<String> {
     String::from_utf8(decrypt(secret, &hex::decode(encrypted).ok()?).ok()?).ok()
 }
@@ -80,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_secret_opens() {
+    fn only_the_same_secret_decrypts() {
         let encrypted = encrypt("0123456789abcdef", b"keys").expect("encrypted");
         assert_eq!(
             decrypt("0123456789abcdef", &encrypted).expect("opened"),

@@ -1,6 +1,5 @@
-//! The API under `/xebec/masters`: a master joins with POST, masters are listed with GET, removed with DELETE. Who may do
-//! so is RBAC's matter: tokens of masters may join, those of witnesses only at `witness` below it,
-//! administrators may do the rest.
+//! The API under `/xebec/masters`: POST joins a master, GET lists the masters, and DELETE removes one. RBAC authorizes the requests: master
+//! tokens may join, witness tokens may join only at the subpath `witness`, and administrators may do the rest.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -27,20 +26,20 @@ use crate::redundancy::Redundancy;
 
 use crate::join_token::BootstrapToken;
 
-/// As whom tokens of masters are known.
+/// The prefix of the user name that a joining master's bootstrap token authenticates as.
 const JOINING_USER: &str = "system:bootstrap:";
 
 /// The handler of `/xebec/masters`, on each master.
 pub struct Masters {
     pub store: Store,
-    /// `DATA_DIR/server`
+    /// The path of `DATA_DIR/server`.
     pub server: PathBuf,
     pub pki: pki::Pki,
     pub living: LivingMasters,
     pub versions: super::Versions,
-    /// By flag, the digests of the security settings that all masters must share.
+    /// The digests of the security settings that all masters must share, keyed by flag.
     pub fingerprints: Box<dyn Fn() -> BTreeMap<&'static str, String> + Send + Sync>,
-    /// None if they are turned off.
+    /// The status of the automatic snapshots, or `None` if they are turned off.
     pub snapshots: Option<watch::Receiver<backups::Report>>,
 }
 
@@ -77,7 +76,7 @@ impl Extension for Masters {
 }
 
 impl Masters {
-    /// This handler, and those for certificates and settings.
+    /// Returns this handler and the handlers for certificates and settings as extensions of the API server.
     pub fn into_extensions(
         self,
         current: settings::Current,
@@ -149,7 +148,7 @@ impl Masters {
         }
     }
 
-    /// The member of that id, or of that name.
+    /// Returns the id of the member whose id or name is `wanted`.
     async fn find(&self, wanted: &str) -> Result<u64, Status> {
         let members = self.members().await?;
         let named: Vec<u64> = members
@@ -197,7 +196,7 @@ impl Masters {
         serde_json::to_value(response).map_err(Status::internal_error)
     }
 
-    /// The response holds nothing secret.
+    /// Handles a witness's join request. The response contains no secrets.
     async fn join_witness(&self, request: &ExtensionRequest<'_>) -> Result<Value, Status> {
         let witness::JoinRequest {
             name,
@@ -247,7 +246,7 @@ impl Masters {
         }
     }
 
-    /// Adds the member, or takes it as the one that was added before and was interrupted.
+    /// Adds a member to the store, or reuses the member that an interrupted join added earlier. Returns all members.
     async fn add(&self, name: &str, url: &str, is_witness: bool) -> Result<Vec<Member>, Status> {
         let (members, own) = (self.members().await?, self.store.status().member_id);
         if members
@@ -321,7 +320,7 @@ impl Masters {
     }
 }
 
-/// Name and peer URL of each.
+/// Returns the name and the peer URL of each member.
 fn peer_urls(members: Vec<Member>) -> Vec<(String, String)> {
     let named = members.into_iter().flat_map(|member| {
         let name = member.name;

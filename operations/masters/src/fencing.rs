@@ -1,7 +1,7 @@
-//! Masters that a restore or reset left out: they would be a second cluster with the same CA, so they stop when they are
-//! shown a signed notice of it, and do not start again.
+//! Fencing of the masters that a restore or reset left out. They would form a second cluster with the same CA, so they stop when they
+//! receive a signed notice of the restore or reset, and do not start again.
 //!
-//! Notices arrive at the store's peer port, which is open also while a master waits for a majority.
+//! Notices arrive at the store's peer port, which is open even while a master waits for a quorum.
 
 mod notice;
 mod notify;
@@ -17,7 +17,7 @@ use notice::{Key, Notice};
 pub use notify::notify_of_reset;
 pub use peer_port::PeerPort;
 
-/// The notice that stopped this master, below `DATA_DIR/server`.
+/// The file in `DATA_DIR/server` that stores the notice that stopped this master.
 pub const FILE: &str = "left-out.json";
 
 /// A restore or reset has replaced this master's cluster with the one at `api`.
@@ -37,7 +37,7 @@ pub enum LeftOut {
     SecondReset { api: String, server: PathBuf },
 }
 
-/// Whether this master was left out. Clones share it.
+/// Tracks whether a restore or reset has left this master out of the cluster. Clones share the state.
 #[derive(Clone, Default)]
 pub struct Fenced {
     /// The id of this master's cluster, once it is known.
@@ -49,22 +49,22 @@ pub struct Fenced {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 enum Response {
-    /// This master stops permanently.
+    /// The master that received the notice stops permanently.
     Stopped = 1,
-    /// Its cluster is not among those that the notice ends.
+    /// The receiving master's cluster is not among the clusters that the notice replaces.
     OtherCluster = 2,
     BadSignature = 3,
     TryAgain = 4,
 }
 
 impl Fenced {
-    /// Takes notices for this cluster from now on. An error if one has ended it before.
+    /// Accepts fencing notices for `cluster` from now on. Fails if an earlier notice has already replaced that cluster.
     pub fn admit(&self, server: &Path, cluster: u64) -> Result<(), LeftOut> {
         self.cluster.get_or_init(|| cluster);
         shown(server, cluster).map_or(Ok(()), |notice| Err(outdated(server, &notice)))
     }
 
-    /// Returns when this master must stop, with what it says then.
+    /// Waits until a fencing notice stops this master, and returns the error to exit with.
     pub async fn wait(&self, server: &Path) -> LeftOut {
         let mut notices = self.notice.subscribe();
         let notice = notices.wait_for(Option::is_some).await.ok();
@@ -72,7 +72,7 @@ impl Fenced {
         outdated(server, &notice.expect("`self` holds the sender"))
     }
 
-    /// Acts on a signed notice. Writes a file.
+    /// Handles a signed fencing notice, which may write a file.
     fn receive(&self, server: &Path, signed: &[u8]) -> Response {
         let (Some(cluster), Ok(key)) = (self.cluster.get(), Key::read(server)) else {
             return Response::TryAgain;
@@ -95,17 +95,17 @@ fn read(server: &Path) -> Option<Notice> {
     serde_json::from_slice(&std::fs::read(server.join(FILE)).ok()?).ok()
 }
 
-/// The notice that has ended this cluster, if this master was shown one.
+/// Returns the stored fencing notice that replaces `cluster`, if this master has received one.
 fn shown(server: &Path, cluster: u64) -> Option<Notice> {
     read(server).filter(|notice| notice.ends(cluster))
 }
 
-/// The API of the master that told this one to stop.
+/// Returns the API URL of the master whose notice stopped this master.
 pub fn successor(server: &Path) -> Option<String> {
     read(server).map(|notice| notice.api)
 }
 
-/// A second reset would make a second cluster.
+/// Rejects a reset if a notice has already replaced `cluster`, because a second reset would create a second cluster.
 pub fn refuse_reset(server: &Path, cluster: u64) -> Result<(), LeftOut> {
     shown(server, cluster).map_or(Ok(()), |notice| {
         Err(LeftOut::SecondReset {

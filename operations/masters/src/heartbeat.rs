@@ -1,9 +1,9 @@
-//! Master leases: each master keeps a key under a lease, with the address of its API, and all watch these keys.
+//! Master leases: each master keeps a key with its API address under a lease, and all masters watch these keys.
 //!
-//! A new leader gives every lease its full time again, so the lease of the leader before it would hold too long: it asks
-//! each master itself, once, and again those that did not answer as long as their key is there.
+//! A new leader resets every lease to its full TTL, so the previous leader's lease would last too long. The new leader therefore probes
+//! each master once, and keeps probing those that did not respond for as long as their key exists.
 //!
-//! A master with a low disk keeps no key while the others can do without it, so that clients go to them.
+//! A master with a low disk keeps no key while the other masters can do without it, so that clients go to them.
 //!
 //! Upstream: `pkg/controlplane/reconcilers/lease.go`.
 
@@ -25,19 +25,19 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Each master's key is its name below this.
+/// The prefix of the heartbeat keys. Each master's key is this prefix followed by its name.
 pub(super) const PREFIX: &str = "/xebec/masters/";
 /// How many election timeouts a lease lasts, so that it grows with the distance between masters.
 const TTL_ELECTIONS: f64 = 2.0;
 const RENEW_EVERY: Duration = Duration::from_millis(500);
-/// A master that takes no connection within this is not counted for now.
+/// The timeout of a probe. A master that does not accept a connection in time is not counted as alive for now.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Enough for a server to see that it is none.
+/// The payload of a probe: enough bytes for a server to see that they are not TLS.
 const NO_TLS: &[u8] = b"\r\n\r\n\r\n";
-/// The wait after a call of the store that failed.
+/// The delay before a failed store call is retried.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Keeps this master's sign until `stop`; then takes it away, so that nobody waits for its end.
+/// Keeps this master's heartbeat key alive until `stop` is cancelled. It then revokes the lease, so that nobody waits for it to expire.
 pub async fn keep_heartbeat(store: Store, name: String, api: SocketAddr, stop: CancellationToken) {
     let (store, mut lease) = (store.with_reserve(), 0);
     let keeping = async {
@@ -63,7 +63,7 @@ fn has_stepped_back(store: &Store) -> bool {
     disk.is_low && !disk.blocks_writes
 }
 
-/// Makes the sign and renews it until it is gone, or this master steps down: then its lease expires.
+/// Creates the heartbeat key and renews its lease until the lease is lost or this master steps down, in which case the lease expires.
 async fn keep_one(
     store: &Store,
     name: &str,
@@ -105,7 +105,7 @@ async fn keep_one(
     Ok(())
 }
 
-/// Watches which masters are alive: the addresses of their APIs by their names. Runs as long as the store does.
+/// Watches which masters are alive, and provides their API addresses by name. The watch runs as long as the store does.
 pub fn keep_watching(store: Store, health: &Health) -> LivingMasters {
     let (sender, living) = watch::channel(BTreeMap::new());
     let task = health.check("master-endpoints", api_server::TASK_FIX);
@@ -128,7 +128,7 @@ pub fn keep_watching(store: Store, health: &Health) -> LivingMasters {
     living
 }
 
-/// Whose key is there, and who of them did not respond.
+/// The masters that have a heartbeat key, and those among them that did not respond to a probe.
 #[derive(Default)]
 struct Heartbeats {
     masters: BTreeMap<String, SocketAddr>,
@@ -160,7 +160,7 @@ impl Heartbeats {
         living
     }
 
-    /// Asks those masters and notes who does not respond.
+    /// Probes the named masters, and records which of them do not respond.
     async fn ask(&mut self, names: Vec<String>) {
         let limit = RESPONSE_TIMEOUT + 2 * self.round_trip;
         let asked = names.into_iter().filter_map(|name| {
@@ -180,8 +180,8 @@ impl Heartbeats {
     }
 }
 
-/// Probes the process there. The kernel accepts connections for one that hangs, too, so it is sent something that
-/// is no TLS: whoever lives refuses it.
+/// Probes the process at `address`. The kernel accepts connections even for a hung process, so the probe sends bytes that are not TLS,
+/// which a live server rejects.
 async fn responds(address: SocketAddr) -> std::io::Result<()> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(NO_TLS).await?;
@@ -191,7 +191,7 @@ async fn responds(address: SocketAddr) -> std::io::Result<()> {
     }
 }
 
-/// Whose key it is.
+/// Returns the name of the master that a heartbeat key belongs to.
 fn name(key: &[u8]) -> String {
     let name = key.strip_prefix(PREFIX.as_bytes()).unwrap_or(key);
     String::from_utf8_lossy(name).into_owned()

@@ -1,4 +1,4 @@
-//! Makes a first master's directory from another cluster's objects and keys: all of it, or nothing.
+//! Creates a first master's data directory from another cluster's objects and keys, atomically.
 
 use std::fs;
 use std::path::Path;
@@ -17,10 +17,11 @@ use super::settings;
 use super::staging::Staging;
 use crate::data_dir;
 
-/// Stores a key with its plain value.
+/// A callback that stores a key with its unencrypted value.
 pub type Put<'a> = dyn FnMut((Bytes, Bytes)) -> Result<()> + 'a;
 
-/// `copy` puts every object, and returns the cluster's settings. The master's first start goes on as after a restore.
+/// Creates a master's data directory from imported objects. `copy` stores every object and returns the cluster's settings. The master's
+/// first start then proceeds as after a restore.
 pub fn import(
     data_dir: &Path,
     old_revision: i64,

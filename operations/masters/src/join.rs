@@ -1,7 +1,7 @@
-//! How a server begins: as what its data directory says, as the first master of a new cluster, or by joining one.
+//! How a server bootstraps: from its existing data directory, as the first master of a new cluster, or by joining a cluster.
 //!
-//! A master that joins trusts the cluster by the hash in its token, before anything secret is sent. It is given the masters'
-//! keys encrypted with the token's secret, and becomes a member of the store. A join that was interrupted is repeated whole.
+//! A joining master verifies the cluster against the hash in its token before it sends any secret. It receives the masters' keys, encrypted
+//! with the token's secret, and becomes a member of the store. An interrupted join is repeated from the beginning.
 //!
 //! Upstream: `cmd/kubeadm/app/cmd/phases/join`.
 
@@ -21,21 +21,21 @@ use crate::Options;
 use crate::join_token::{JoinToken, Token};
 use crate::settings::LastStart;
 
-/// Kept below `DATA_DIR/server` of a master that joined: whom its member asks who it is.
+/// The file in `DATA_DIR/server` of a master that has joined. It lists the peers that the master's store member asks for its identity.
 pub const FILE: &str = "joined.json";
 
-/// What a master that wants to join says of itself.
+/// The request in which a joining master describes itself.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct JoinRequest {
     pub name: String,
     pub peer_url: String,
-    /// The cluster must have these.
+    /// The settings that the joining master requires the cluster to have.
     #[serde(default)]
     pub settings: cluster_settings::Values,
 }
 
-/// What it is given.
+/// The response to a master's join request.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct JoinResponse {
@@ -48,12 +48,12 @@ pub struct JoinResponse {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Joined {
-    /// Whether all files of the cluster are there.
+    /// Whether all of the cluster's files have been written.
     complete: bool,
     members: Vec<(String, String)>,
 }
 
-/// Finds out how this server begins, joins if it is to, and returns how its member does.
+/// Decides how this server bootstraps, joins the cluster if necessary, and returns the bootstrap mode of its store member.
 pub async fn begin(options: &Options, server: &Path, member: &Member<'_>) -> Result<Bootstrap> {
     staging::finish(server)?;
     if let Some(joined) = rejoin::carry_out(options, server, member).await? {
@@ -139,7 +139,7 @@ impl Joined {
     }
 }
 
-/// A data directory of another cluster than the token's is left alone.
+/// Rejects a data directory that belongs to a different cluster than the token does, and leaves it unchanged.
 fn check_cluster(server: &Path, token: &JoinToken) -> Result<()> {
     let read = |name: &str| std::fs::read_to_string(server.join("tls").join(name));
     let Ok(ca) = read("ca.crt") else {

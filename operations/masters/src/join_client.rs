@@ -13,17 +13,17 @@ use crate::join_token::{self, JoinToken, Token};
 use crate::pre_shared::{ExchangeError, exchange};
 use crate::unstarted;
 
-/// For how long a cluster that cannot decide is asked again. That outlasts another master's failed join.
+/// How long a join request is retried while the cluster is unavailable. It outlasts the expiry of another master's failed join.
 const UNAVAILABLE_TIMEOUT: Duration = unstarted::EXPIRY.saturating_add(Duration::from_secs(60));
-/// The first wait; each further one is twice as long.
+/// The first retry delay. Each further delay is twice as long.
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const MAX_RETRY: Duration = Duration::from_secs(8);
-/// Between exchanges of a pre-shared token that succeed, since each creates a Secret.
+/// The longest delay between successful exchanges of a pre-shared token, which back off because each of them creates a Secret.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
-/// A master ends a request after a minute.
+/// The read timeout of a join request. It exceeds the minute after which a master ends a request.
 const READ_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// As what a machine joins.
+/// The role in which a machine joins.
 pub struct Role {
     path: &'static str,
     token: join_token::Role,
@@ -44,7 +44,8 @@ pub const WITNESS: Role = Role {
     plural: "witnesses",
 };
 
-/// Returns the response, and the join token that it was given for. With a pre-shared token it waits until the cluster exists.
+/// Sends a join request, and returns the response and the join token that was accepted. With a pre-shared token, it waits until the cluster
+/// exists.
 pub async fn ask<T: DeserializeOwned>(
     role: &Role,
     first: &str,
@@ -88,13 +89,14 @@ pub async fn ask<T: DeserializeOwned>(
     }
 }
 
-/// Behind a load balancer, another master may not know a new token yet.
+/// Returns whether a retry cannot fix `error`. A 401 is retried, because another master behind a load balancer may not know a new token
+/// yet.
 fn is_final(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if !matches!(status.code, 401 | 429 | 500..))
 }
 
-/// Asks until the cluster can decide: it may be electing, or have another master that joins. The outer error means that nothing
-/// was sent.
+/// Sends a join request, and retries while the cluster is unavailable, as during an election or another master's join. The outer error
+/// means that nothing was sent.
 async fn ask_with<T: DeserializeOwned>(
     role: &Role,
     first: &str,
@@ -151,7 +153,7 @@ async fn ask_once<T: DeserializeOwned>(
     client.request(request).await
 }
 
-/// What a person is notified of a rejection.
+/// Converts the rejection of a join request into an error message for the operator.
 fn explained(role: &Role, first: &str, error: kube::Error) -> anyhow::Error {
     let Role {
         token,

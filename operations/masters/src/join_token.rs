@@ -1,5 +1,5 @@
-//! The token that nodes join with: `K10HASH::ID.SECRET`. The hash says which cluster to trust, the rest is a bootstrap
-//! token as every Kubernetes knows it. k3s writes its tokens in the same form.
+//! The token that nodes join with: `K10HASH::ID.SECRET`. The hash identifies the cluster to trust, and the rest is a standard Kubernetes
+//! bootstrap token. k3s writes its tokens in the same form.
 //!
 //! Upstream: `staging/src/k8s.io/cluster-bootstrap/token`.
 
@@ -23,10 +23,10 @@ pub const NAME_PREFIX: &str = "bootstrap-token-";
 const AGENT_GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";
 /// The group that may become a master and is given the cluster's keys.
 const SERVER_GROUP: &str = "system:bootstrappers:xebec:masters";
-/// The group that may become the witness, which is given none of them.
+/// The group that may join as the witness, which receives none of the cluster's keys.
 const WITNESS_GROUP: &str = "system:bootstrappers:xebec:witnesses";
 
-/// Says which form the token has.
+/// The prefix that identifies the format of a join token.
 const PREFIX: &str = "K10";
 const ID_LENGTH: usize = 6;
 const SECRET_LENGTH: usize = 16;
@@ -48,7 +48,7 @@ pub enum TokenError {
     NotOneLine,
 }
 
-/// As what a machine joins.
+/// The role in which a machine joins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
@@ -75,7 +75,7 @@ pub enum Token {
 }
 
 impl Token {
-    /// An empty flag or environment variable means no token.
+    /// Parses the value of the token flag. An empty flag or environment variable means no token.
     pub fn from_flag(text: Option<&str>) -> Result<Option<Self>, TokenError> {
         text.filter(|text| !text.is_empty())
             .map(str::parse)
@@ -91,7 +91,7 @@ pub struct JoinToken {
     pub bootstrap: BootstrapToken,
 }
 
-/// `ID.SECRET`
+/// A Kubernetes bootstrap token, written as `ID.SECRET`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct BootstrapToken {
     pub id: String,
@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_are_read_as_they_are_written() {
+    fn tokens_round_trip_through_their_text_form() {
         let token = JoinToken {
             ca_hash: [7; 32],
             bootstrap: BootstrapToken::random(),
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_pre_shared_tokens() {
+    fn text_that_is_not_a_join_token_parses_as_a_pre_shared_token() {
         for (text, secret, is_weak) in [
             (" secret\n", "secret", true),
             ("K10ab::server:a:b", "a:b", true),
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_token_gets_a_reason() {
+    fn invalid_token_is_rejected_with_a_reason() {
         let check = |text: &str, expect: &str| {
             let error = text.parse::<JoinToken>().err().expect("no token");
             assert!(format!("{error:#}").contains(expect), "{text}: {error:#}");

@@ -41,7 +41,8 @@ pub async fn get<T: DeserializeOwned>(
     Ok(Some((kv.mod_revision, decode(&kv.key, &kv.value)?)))
 }
 
-/// Returns false if the key has changed since `revision`, which is 0 for a key that did not exist.
+/// Writes `value` as JSON by compare-and-swap. Returns false if the key has changed since `revision`, which is 0 for a key that did not
+/// exist.
 pub async fn put(
     store: &Store,
     key: Bytes,

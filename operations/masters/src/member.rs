@@ -1,4 +1,4 @@
-//! This master's member of the store: how it is opened, when it may be used, and what its end means.
+//! This master's member of the store: how it is opened, when it may be used, and what happens when it stops.
 //!
 //! Upstream: `cmd/kubeadm/app/phases/etcd`.
 
@@ -15,26 +15,26 @@ use raft_store::{Bootstrap, Config, OpenError, PeerTls, Store, Tcp};
 use super::fencing::{Fenced, PeerPort};
 use super::{peers, rejoin};
 
-/// A store that takes longer to open fails a check.
+/// The time after which a store that is still opening fails a health check.
 const SLOW_OPEN: Duration = Duration::from_secs(5);
-/// The store looks for damage every second.
+/// How long a failed start waits for the store to act on damage. The store checks for damage every second.
 const DAMAGE_NOTICED: Duration = Duration::from_secs(3);
 const RECOVERY_ADVICE: &str = "If no majority of the masters has good data, run `xebec cluster reset` on a master that has, or else \
     `xebec cluster restore SNAPSHOT` (docs/disaster-recovery.md)";
-/// A member that takes no connection within this is not running.
+/// The timeout for connecting to a member, after which the member counts as not running.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Where other masters reach this one's member.
+/// Returns the URL at which other masters reach this master's store member.
 pub fn peer_url(address: IpAddr, port: u16) -> String {
     format!("https://{}", SocketAddr::new(address, port))
 }
 
-/// The address in such a URL.
+/// Returns the socket address in a peer URL.
 pub fn socket_address(url: &str) -> Option<SocketAddr> {
     url.strip_prefix("https://")?.parse().ok()
 }
 
-/// Whether something accepts connections at such a URL.
+/// Returns whether anything accepts connections at a peer URL.
 pub(crate) async fn listens(url: &str) -> bool {
     let address = url.rsplit_once("://").map_or(url, |(_, rest)| rest);
     let connected = tokio::net::TcpStream::connect(address.trim_end_matches('/'));
@@ -44,7 +44,7 @@ pub(crate) async fn listens(url: &str) -> bool {
     )
 }
 
-/// Whether something listens where the member should.
+/// Returns whether anything accepts connections at the member's peer URL.
 pub(crate) async fn runs(member: &raft_store::Member) -> bool {
     for url in &member.peer_urls {
         if listens(url).await {
@@ -61,7 +61,8 @@ pub struct Timers {
     pub election_timeout: Duration,
 }
 
-/// Opens the member of a master or witness. `advice` is the way out if its data is wrong and no majority can repair it.
+/// Opens the store member of a master or witness, with hash checks enabled. `advice` tells the operator how to recover if the member's data
+/// is wrong and no majority can repair it.
 pub(crate) async fn open_verifying(
     mut config: Config,
     timers: Option<Timers>,
@@ -95,11 +96,11 @@ pub(crate) async fn open_verifying(
 pub struct Member<'a> {
     pub name: &'a str,
     pub advertise_address: IpAddr,
-    /// 0 for a master that no other can join.
+    /// The port for other members, or 0 for a master that no other master can join.
     pub peer_port: u16,
-    /// 0 for none.
+    /// The port for the store's clients, or 0 for none.
     pub client_port: u16,
-    /// 0 for none.
+    /// The store's size quota in bytes, or 0 for no quota.
     pub quota_bytes: u64,
     pub timers: Option<Timers>,
     pub fenced: &'a Fenced,
@@ -107,7 +108,7 @@ pub struct Member<'a> {
 }
 
 impl Member<'_> {
-    /// Its name and peer URLs, as the store lists them.
+    /// Returns this member's name and peer URLs in the form in which the store lists them.
     pub(super) fn to_store_member(&self) -> raft_store::Member {
         let url = (self.peer_port != 0).then(|| peer_url(self.advertise_address, self.peer_port));
         raft_store::Member {
@@ -127,7 +128,7 @@ pub(super) fn peer_tls(tls: &StoreTls) -> PeerTls {
     }
 }
 
-/// Opens the member in `server`, with TLS on both sides between members.
+/// Opens the store member in the directory `server`, with mutual TLS between members.
 pub async fn open(
     server: &Path,
     member: &Member<'_>,
@@ -178,7 +179,7 @@ pub async fn open(
     Ok(store)
 }
 
-/// Adds to an error of the store what the operator of a master can do about it.
+/// Adds advice for the master's operator to an error from opening the store.
 fn with_fix(server: &Path, error: OpenError) -> Error {
     let identity = server.join("store/store.json");
     let lost_identity = |how: &str| {
@@ -217,7 +218,7 @@ fn log_new_address(store: &Store, now: &[String]) {
     }
 }
 
-/// `xebec server --cluster-reset`
+/// Implements `xebec server --cluster-reset`.
 pub async fn reset(server: &Path) -> Result<()> {
     let server = server.to_owned();
     let aside = tokio::task::spawn_blocking(move || super::reset::reset(&server, false))
@@ -230,7 +231,7 @@ pub async fn reset(server: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Two masters stand still when one is lost.
+/// Logs a warning if the cluster has exactly two voters, because it then loses quorum when either one fails.
 pub fn warn_about_two(store: &Store) {
     let status = store.status();
     let voters = status.members.iter().filter(|member| !member.is_learner);
@@ -251,7 +252,7 @@ pub fn warn_about_two(store: &Store) {
     }
 }
 
-/// Returns when this master cannot go on, with its last words.
+/// Waits until this master cannot continue, and returns the error to exit with.
 pub async fn ended(store: &Store, server: &Path, fenced: &Fenced) -> Error {
     tokio::select! {
         why = store.ended() => if store.is_excluded() { removed(server, &why) } else { Error::msg(why) },
@@ -259,7 +260,8 @@ pub async fn ended(store: &Store, server: &Path, fenced: &Fenced) -> Error {
     }
 }
 
-/// A start may fail on a damaged block before the store has acted on the damage. It must then lead to a repair, or name the way out.
+/// Returns the error to report for a failed start. A start may fail on a damaged block before the store has acted on the damage, and must
+/// then still lead to a repair or tell the operator how to recover.
 pub async fn failed_start(store: &Store, error: Error) -> Error {
     if !store.has_met_damage() {
         return error;

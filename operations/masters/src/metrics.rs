@@ -12,10 +12,10 @@ use raft_store::{AlarmKind, Member, Store};
 
 use crate::redundancy::Redundancy;
 
-/// How soon Prometheus can find a master that has joined.
+/// The interval at which the scrape targets are updated, which limits how soon Prometheus can find a master that has joined.
 const TARGETS_PERIOD: Duration = Duration::from_secs(3);
 
-/// What the metrics are read from.
+/// The sources from which a master's metrics are read.
 #[derive(Clone)]
 pub struct Metrics {
     pub store: Store,
@@ -26,7 +26,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Shows them, and on the leader keeps the scrape targets, until it is dropped.
+    /// Exports the master's metrics and, on the leader, keeps the scrape targets up to date. Runs until it is dropped.
     pub async fn run(self, targets: ScrapeTargets) {
         let _shown = [
             self.collect(Component::Store, Self::store),
@@ -53,7 +53,7 @@ impl Metrics {
         on.collect(move |page| write(&own, page))
     }
 
-    /// A member has no name until it has started.
+    /// Returns the members that have started. A member has no name until then.
     fn members(&self) -> impl Iterator<Item = Member> {
         let all = self.store.status().members.into_iter();
         all.filter(|member| !member.name.is_empty())

@@ -1,4 +1,4 @@
-//! What the flags of a master say about joining and about the cluster's settings.
+//! The options that a master's flags set for joining and for the cluster's settings.
 
 use std::net::IpAddr;
 use std::path::PathBuf;

@@ -8,7 +8,7 @@ use raft_store::Store;
 
 use crate::rejoin;
 
-/// Below `DATA_DIR/server`.
+/// The file in `DATA_DIR/server` that stores the peer URLs of the other members.
 const FILE: &str = "peers.json";
 const PERIOD: Duration = Duration::from_secs(1);
 
@@ -23,8 +23,8 @@ pub struct LostStore {
     server: PathBuf,
 }
 
-/// A first master that has lost its store would found an empty cluster beside the real one. Nodes would trust it, because it has the
-/// same CA, and would stop their pods.
+/// Rejects the start of a first master that has lost its store, because it would create an empty cluster beside the real one. Nodes would
+/// trust that cluster, because it has the same CA, and would stop their pods.
 pub fn refuse_second_cluster(server: &Path) -> Result<(), LostStore> {
     if server.join("store/store.json").exists() || recorded(server).is_empty() {
         Ok(())
@@ -40,7 +40,7 @@ pub fn recorded(server: &Path) -> Vec<String> {
     serde_json::from_slice(&json).unwrap_or_default()
 }
 
-/// Runs until it is dropped.
+/// Keeps the file with the other members' peer URLs up to date. Runs until it is dropped.
 pub async fn keep_recording(store: &Store, server: &Path) {
     loop {
         let status = store.status();

@@ -17,11 +17,11 @@ pub use client::{ExchangeError, exchange};
 pub use handshake::Scope;
 pub use record::adopt_flags;
 
-/// `PUT` and `DELETE` of `server` or `agent` below it change a token.
+/// The API path of the pre-shared tokens. `PUT` and `DELETE` of its subpath `server` or `agent` change a token.
 pub const PATH: &str = "/xebec/pre-shared-token";
-/// Below [`PATH`], and open to anonymous requests.
+/// The subpath of [`PATH`] for the token exchange, which is open to anonymous requests.
 const EXCHANGE: &str = "exchange";
-/// Twenty random hexadecimal digits have about as many bits as a generated token.
+/// The length below which a pre-shared token counts as weak. Twenty random hexadecimal digits have about as many bits as a generated token.
 const STRONG_LENGTH: usize = 20;
 const STRONG_DISTINCT_CHARACTERS: usize = 8;
 

@@ -7,15 +7,15 @@ use raft_store::{Leadership, Store};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// A wait that is longer than an election is explained.
+/// The usual duration of an election. A longer wait for a quorum is explained to the operator.
 const ELECTION: Duration = Duration::from_secs(3);
-/// How many explanations are made for each one that is logged.
+/// Only one in this many explanations of the wait is logged.
 const LOG_EVERY: u64 = 20;
 const READ_RETRY: Duration = Duration::from_millis(500);
 
-/// Waits until this master has caught up with a majority, and has compared its data with theirs.
+/// Waits until this master has caught up with a majority of the members, and has compared its data with theirs.
 ///
-/// A member that cannot go on waits forever: the store reports why it stopped.
+/// If the member cannot continue, this waits forever: the store reports why it stopped.
 pub async fn wait(store: &Store, health: &Health) {
     let check = api_server::quorum_check(health);
     let ready = async {
@@ -53,7 +53,8 @@ async fn explain(store: &Store, check: &Check) {
     }
 }
 
-/// Cause and fix. A reset beside a working majority would replace the cluster with this master's older data.
+/// Returns the cause and the fix for a master that waits for a quorum. It never advises a reset while a majority works, because that would
+/// replace the cluster with this master's older data.
 fn explanation(
     hears_leader: bool,
     has_moved: bool,
@@ -135,7 +136,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_start_goes_on_after_a_slow_catch_up_under_the_same_leader() {
+    async fn start_continues_after_a_slow_catch_up_under_the_same_leader() {
         let (_stays, leadership) = watch::channel(Leadership {
             leader: Some(1),
             ..Leadership::default()

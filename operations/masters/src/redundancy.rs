@@ -1,4 +1,4 @@
-//! Whether the cluster can lose a master now, from what one member of the store knows of all. Pure except for [`Redundancy::of`].
+//! Decides whether the cluster can lose a master now, from one store member's view of all members. Pure except for [`Redundancy::of`].
 
 #[cfg(test)]
 mod tests;
@@ -12,18 +12,18 @@ use raft_store::limits::MAX_ROUND_TRIP;
 use raft_store::{MemberHealth, Repair, Store};
 use serde::{Deserialize, Serialize};
 
-/// The check of a member that the others do not reach.
+/// The name of the health check that fails for a member that the other members cannot reach.
 pub const PEER: &str = "peer";
-/// A request that had to wait for a member this far behind would time out.
+/// The replication lag that counts as a problem: a request that had to wait for a member this far behind would time out.
 const MAX_LAG: Duration = Duration::from_secs(10);
-/// From this round trip on, users notice that writes wait for a member.
+/// The round-trip time from which a member counts as distant, because users notice that writes wait for it.
 const DISTANT: Duration = Duration::from_millis(50);
-/// A repair whose old data is deleted is reported for this long.
+/// How long a repair is still reported when its old data is deleted.
 const REPAIR_SHOWN: Duration = Duration::from_secs(24 * 3600);
 
 /// One member of the store.
 struct Member {
-    /// `master NAME` or `witness NAME`
+    /// The member's display name: `master NAME` or `witness NAME`.
     who: String,
     votes: bool,
     health: MemberHealth,
@@ -34,13 +34,13 @@ struct Member {
 pub struct Redundancy {
     pub voters: usize,
     pub healthy_voters: usize,
-    /// Healthy voters may still be unable to elect one, for example while one of them has a new address.
+    /// Whether the cluster has no leader. Healthy voters may still be unable to elect one, for example while one of them has a new address.
     pub lacks_leader: bool,
     /// The longest round trip to another member.
     pub round_trip_ms: u64,
-    /// Each with whom it concerns: `master NAME`, `witness NAME` or `masters`.
+    /// The problems, each with the subject that it concerns: `master NAME`, `witness NAME` or `masters`.
     pub problems: Vec<(String, Problem)>,
-    /// What needs no action: distances and finished repairs.
+    /// Notes that need no action: distant members and finished repairs.
     pub notes: Vec<String>,
 }
 
@@ -145,7 +145,8 @@ fn problem(check: &str, cause: impl Into<String>, fix: &str) -> Problem {
     }
 }
 
-/// It lasts until an operator has deleted the directory.
+/// Returns the problem of a member whose data diverged from the cluster's. It is reported until an operator deletes the directory
+/// `old_data`.
 fn diverged(old_data: &Path) -> Problem {
     let path = old_data.display();
     problem(

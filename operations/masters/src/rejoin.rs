@@ -1,5 +1,5 @@
-//! A master with outdated data joins its cluster again. `xebec cluster rejoin` leaves a request, and the next start carries
-//! it out, since only that knows the master's name and address. The old data are moved aside once the cluster has agreed.
+//! Lets a master with outdated data rejoin its cluster. `xebec cluster rejoin` stores a request, and the next start executes it, because
+//! only the start knows the master's name and address. The old data is moved aside once the cluster has accepted the join.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -18,7 +18,7 @@ use crate::data_dir::DATA_DIR;
 use crate::join_token::JoinToken;
 use crate::settings::LastStart;
 
-/// The request, below `DATA_DIR/server`.
+/// The file in `DATA_DIR/server` that stores the rejoin request.
 pub const FILE: &str = "rejoin.json";
 
 #[derive(Serialize, Deserialize)]
@@ -27,7 +27,7 @@ struct Request {
     token: String,
 }
 
-/// What an operator types to rejoin this master.
+/// Returns the command line with which an operator rejoins this master.
 pub fn command(server: &Path) -> String {
     match server.parent().filter(|dir| *dir != Path::new(DATA_DIR)) {
         Some(dir) => format!("xebec cluster rejoin --data-dir {}", dir.display()),
@@ -50,7 +50,7 @@ pub fn cancel(server: &Path) -> Result<()> {
     Ok(atomic_file::remove(&server.join(FILE))?)
 }
 
-/// Carries out a request, if there is one. One that fails is dropped, and the master is as it was.
+/// Executes the stored rejoin request, if there is one. A request that fails is discarded, and the master's data stays unchanged.
 pub async fn carry_out(
     options: &Options,
     server: &Path,

@@ -1,7 +1,7 @@
-//! Restore and reset: a stopped master's store becomes a new cluster of one (docs/adr/0063).
+//! Restore and reset: a stopped master's store becomes a new single-member cluster (docs/adr/0063).
 //!
-//! Every way ends in [`found`], which gives it a new cluster id, a revision beyond all earlier ones, and the record that
-//! stops the masters that were left out, all by one rename.
+//! Every variant ends in [`found`], which gives the store a new cluster id, a revision higher than all earlier ones, and the record that
+//! stops the masters that were left out, all with one rename.
 
 pub(super) mod record;
 
@@ -26,8 +26,8 @@ use record::{Former, Record, next_revision};
 /// The store's directory in `DATA_DIR/server`.
 pub const STORE: &str = "store";
 
-/// Makes the master's own data a cluster of one. Returns where the copy of the old store is. Data that the master itself would not
-/// start with is refused, unless the operator `accepts_loss`.
+/// Turns the master's own data into a single-member cluster, and returns the path of the copy of the old store. Data that the master itself
+/// would not start with is rejected, unless `accepts_loss` is set.
 pub fn reset(server: &Path, accepts_loss: bool) -> Result<PathBuf> {
     staging::finish(server)?;
     let store = server.join(STORE);
@@ -73,8 +73,8 @@ pub fn adopt_restored(server: &Path, own: Member) -> Result<()> {
     found(restored, own, &formers, 0, puts)
 }
 
-/// This master is stopped, so whatever responds at its address may be the machine that it was cloned from. A reset of the clone
-/// would stop all masters of the original.
+/// Fails if a process responds at this stopped master's peer address, because it may be the machine that this one was cloned from. A reset
+/// of the clone would stop all masters of the original cluster.
 fn refuse_clone(own: &Member) -> Result<()> {
     for address in own.peer_urls.iter().filter_map(|url| socket_address(url)) {
         ensure!(
@@ -87,7 +87,7 @@ fn refuse_clone(own: &Member) -> Result<()> {
     Ok(())
 }
 
-/// Makes `store` a cluster of one from a snapshot, or from the directory of a member that does not run.
+/// Creates a single-member cluster in `store` from a snapshot, or from the directory of a stopped member.
 fn unpack(source: &Path, store: &Path, accepts_loss: bool) -> Result<()> {
     if !source.is_dir() {
         return raft_store::restore(source, &only_member(store))
@@ -124,22 +124,23 @@ fn unpack(source: &Path, store: &Path, accepts_loss: bool) -> Result<()> {
     Ok(())
 }
 
-/// What a restore has done.
+/// The result of a restore.
 pub struct Restored {
-    /// Where the old data is.
+    /// The directory to which the old data was moved.
     pub aside: Option<PathBuf>,
     /// The snapshot's members, if the next start compares this master with them to decide whether the cluster is a copy.
     pub former_members: Vec<Member>,
 }
 
-/// A snapshot that is unpacked beside the store that it will replace. The master may run until the commit.
+/// A prepared restore: a snapshot that is unpacked beside the store that it will replace. The master may keep running until the restore is
+/// committed.
 pub struct Restore {
     server: PathBuf,
     staging: Staging,
     bundle: Bundle,
     /// Whether the machine has the keys of the snapshot's cluster.
     is_same_cluster: bool,
-    /// Whether the snapshot was taken of a copy.
+    /// Whether the snapshot was taken of a cluster that is a copy of another cluster.
     is_of_copy: bool,
     members: Vec<Member>,
     revision: i64,
@@ -156,7 +157,7 @@ impl Restore {
         Self::stage(server, token, |store| unpack(snapshot, store, accepts_loss))
     }
 
-    /// As [`Self::prepare`], from a continuous backup.
+    /// Prepares a restore like [`Self::prepare`], but from a continuous backup.
     pub fn prepare_moment(server: &Path, moment: &Moment, token: Option<&Token>) -> Result<Self> {
         Self::stage(server, token, |store| {
             Ok(moment.restore(&only_member(store))?)
@@ -233,7 +234,8 @@ impl Restore {
         })
     }
 
-    /// Uses what the replaced store knows: its members, its revision, and newer keys and settings.
+    /// Carries over from the `current` store, which is being replaced, its members, its revision, and its keys and settings if they are
+    /// newer.
     fn succeed(&self, current: &StoppedMember) -> Result<()> {
         fencing::refuse_reset(&self.server, current.cluster_id())?;
         refuse_clone(&current.own())?;
@@ -253,7 +255,7 @@ impl Restore {
     }
 }
 
-/// The options of a restore whose member is renamed when it starts.
+/// Returns the options for restoring a single member that is renamed when it starts.
 pub(super) fn only_member(store: &Path) -> RestoreOptions {
     let (name, urls) = (
         "default".to_owned(),
@@ -271,7 +273,7 @@ pub(super) fn only_member(store: &Path) -> RestoreOptions {
     }
 }
 
-/// The clusters that these data are, or were made from.
+/// Returns the cluster that the member's data belongs to, and the cluster that it was restored from, if any.
 fn formers(member: &StoppedMember) -> Result<Vec<Former>> {
     let record = member.get(record::KEY)?;
     let record: Option<Record> = record.and_then(|json| serde_json::from_slice(&json).ok());

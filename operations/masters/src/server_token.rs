@@ -1,5 +1,5 @@
-//! The server token: made with the cluster, the same on all masters, valid forever. With a snapshot it is all that a lost
-//! cluster needs: CAs and keys are in the store under it. It joins nobody.
+//! The server token, which is created with the cluster, is the same on all masters, and never expires. Together with a snapshot it is
+//! enough to recover a lost cluster, because the store holds the CAs and keys encrypted with it. It cannot be used to join.
 
 use std::path::Path;
 
@@ -9,10 +9,10 @@ use file_util::text_file;
 
 use crate::join_token::{BootstrapToken, JoinToken};
 
-/// Where it is kept below `DATA_DIR/server`.
+/// The file in `DATA_DIR/server` that stores the server token.
 pub const FILE: &str = "token";
 
-/// The token, if there is one.
+/// Reads the server token, if its file exists.
 pub fn read(server: &Path) -> Result<Option<JoinToken>> {
     let path = server.join(FILE);
     match text_file::read(&path) {
@@ -25,7 +25,7 @@ pub fn read(server: &Path) -> Result<Option<JoinToken>> {
     }
 }
 
-/// The token; made if there is none.
+/// Reads the server token, or creates it if there is none.
 pub fn read_or_create(server: &Path) -> Result<JoinToken> {
     if let Some(token) = read(server)? {
         return Ok(token);

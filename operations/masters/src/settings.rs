@@ -1,5 +1,5 @@
-//! Where masters keep the cluster's settings. A start whose flags change them writes them to the store, and every master follows
-//! the store. `cluster.json` is a copy for what precedes the quorum, and all there is until the first change.
+//! Storage of the cluster's settings on the masters. A start whose flags change the settings writes them to the store, and every master
+//! watches the store. `cluster.json` is a local copy that is used before there is a quorum, and is the only copy until the first change.
 
 mod api;
 mod error;
@@ -30,18 +30,18 @@ pub(crate) use last_start::LastStart;
 use record::Start;
 pub use record::{Change, Record, Setting};
 
-/// The copy below `DATA_DIR/server`.
+/// The file in `DATA_DIR/server` that holds the local copy of the cluster's settings.
 pub const FILE: &str = "cluster.json";
 pub(crate) const KEY: Bytes = Bytes::from_static(b"/xebec/settings");
-/// Earlier masters neither follow a change nor know the second family.
+/// The first version that supports changing the settings. Earlier masters neither apply a change nor know the second IP family.
 const CHANGES_SINCE: Version = Version::new(0, 3, 0);
-/// The wait after a call of the store that failed.
+/// The delay before a failed store call is retried.
 const RETRY: Duration = Duration::from_millis(500);
 
 /// The cluster's settings, kept current.
 pub type Current = watch::Receiver<ClusterSettings>;
 
-/// The settings as far as the file and the flags tell, before the store is asked. Refuses flags that are wrong.
+/// Returns the settings according to the local file and the flags, before the store is read. Rejects invalid flags.
 pub fn expected(options: &Options) -> Result<ClusterSettings> {
     let flags = options.settings.clone();
     let Some(saved) = read(&options.data_dir.join("server"))? else {
@@ -57,7 +57,8 @@ pub fn expected(options: &Options) -> Result<ClusterSettings> {
     Ok(saved)
 }
 
-/// Refuses a new cluster whose ranges contain its master, and a master that the Service `kubernetes` could not lead to.
+/// Rejects a new cluster whose address ranges contain its master's address, and a master whose IP family the Service `kubernetes` could not
+/// route to.
 pub fn check_address(options: &Options, settings: &ClusterSettings, own: IpAddr) -> Result<()> {
     if own.is_ipv4() && settings.prefers_ipv6() {
         let range = settings.service_cidrs[0].to_string();
@@ -151,7 +152,7 @@ pub async fn decide(
     Ok(record)
 }
 
-/// Changes the record in the store, which begins with the `saved` settings.
+/// Applies `change` to the settings record in the store. If there is no record yet, it starts from the `saved` settings.
 async fn update(
     store: &Store,
     saved: &ClusterSettings,
@@ -202,7 +203,8 @@ pub(crate) fn restored(
     ))
 }
 
-/// A copy fails its check only if it lacks an address at which clients of the original would look for it.
+/// Updates the health check of a cluster that is a copy. It fails only if the copy lacks an address at which clients of the original would
+/// look for it.
 fn report_copy(record: &Record, check: &Check) {
     let addresses = record
         .original
@@ -241,7 +243,7 @@ fn differing(a: &ClusterSettings, b: &ClusterSettings) -> String {
     flags.join(", ")
 }
 
-/// Takes over every change, as long as the store goes on.
+/// Watches the settings in the store and applies every change, for as long as the store runs.
 pub async fn follow(
     store: Store,
     server: PathBuf,
@@ -284,7 +286,7 @@ async fn follow_once(
     }
 }
 
-/// Keeps them for the next start, and for masters that join.
+/// Saves the settings in the local file, for the next start and for masters that join.
 pub fn save(settings: &ClusterSettings, server: &Path) -> Result<()> {
     if read(server)?.as_ref() == Some(settings) {
         return Ok(());
@@ -293,7 +295,7 @@ pub fn save(settings: &ClusterSettings, server: &Path) -> Result<()> {
     Ok(write_private(&server.join(FILE), &text)?)
 }
 
-/// The masters' virtual IP, as far as this machine's copy tells.
+/// Returns the masters' virtual IP according to this machine's copy of the settings.
 pub fn saved_api_vip(data_dir: &Path) -> Option<IpAddr> {
     read(&data_dir.join("server")).ok()??.api_vip
 }

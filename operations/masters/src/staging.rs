@@ -1,7 +1,7 @@
-//! Replaces several entries of `DATA_DIR/server` at once, and keeps the old ones in `server/replaced/TIME`.
+//! Replaces several entries of `DATA_DIR/server` atomically, and keeps the old ones in `server/replaced/TIME`.
 //!
-//! The new entries are made in `server/staging/new`. Writing the plan commits: before it nothing has changed, and after it
-//! every start and command finishes the renames first. It must not know what the entries are.
+//! The new entries are created in `server/staging/new`. Writing the plan file commits the change: before that nothing has changed, and
+//! after it every start and command first finishes the renames. This module must not know what the entries are.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -25,11 +25,11 @@ struct Plan {
     aside: PathBuf,
     /// Entries that are replaced.
     replace: Vec<String>,
-    /// Entries that get none.
+    /// The entries that are removed without a replacement.
     remove: Vec<String>,
 }
 
-/// New entries in the making; deleted when dropped before the commit.
+/// A staging directory for new entries. It is deleted if it is dropped before the commit.
 pub struct Staging {
     server: PathBuf,
     _lock: File,
@@ -56,12 +56,13 @@ impl Staging {
         })
     }
 
-    /// Where the new entries are made, durably.
+    /// Returns the directory in which the caller durably creates the new entries.
     pub fn path(&self) -> PathBuf {
         self.server.join(NEW)
     }
 
-    /// Puts the new entries in place, and takes those of `remove` away. Returns where the old ones are, if there were any.
+    /// Moves the new entries into place, and moves the entries named in `remove` aside. Returns the directory that holds the old entries,
+    /// if there were any.
     pub fn commit(self, remove: &[&str]) -> Result<Option<PathBuf>> {
         let aside = self.server.join(self.write_plan(remove)?.aside);
         finish(&self.server)?;
@@ -130,7 +131,8 @@ pub fn finish(server: &Path) -> Result<()> {
     Ok(fs::remove_dir_all(server.join(STAGING))?)
 }
 
-/// What is left to do, in order. Once a new entry has left the staging directory, the one in `server` is the new one.
+/// Returns the remaining renames of the plan, in order. Once a new entry has left the staging directory, the entry in `server` is the new
+/// one.
 fn renames(server: &Path, plan: &Plan) -> Vec<(PathBuf, PathBuf)> {
     let (new, aside) = (server.join(NEW), server.join(&plan.aside));
     let due = plan.replace.iter().filter(|name| new.join(name).exists());
@@ -217,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_interruption_at_any_point_leaves_the_old_or_the_new() {
+    fn interrupted_commit_leaves_either_the_old_or_the_new_entries() {
         let names = ["store/data", "tls/ca.crt", "left-out.json", "token"];
         let read = |folder: &Path| {
             names.map(|name| fs::read_to_string(folder.join(name)).unwrap_or_default())

@@ -1,5 +1,5 @@
-//! The masters' keys in the store, encrypted with the server token: written when they change, taken out again where only the
-//! store was restored. A rotation of the CA or keys is decided there, in one transaction, which every master then applies.
+//! The masters' keys in the store, encrypted with the server token. They are written when they change, and extracted again when only the
+//! store was restored. A rotation of the CA or of keys is committed to the store in one transaction, which every master then applies.
 //!
 //! Upstream: `cmd/kubeadm/app/phases/copycerts`.
 
@@ -20,22 +20,22 @@ use super::{encryption, server_token};
 use crate::join_token::{JoinToken, Token};
 use crate::pre_shared::record::server_token_of;
 
-/// Outside of what Kubernetes' objects are stored under.
+/// The store key of the encrypted bundle. It is outside the prefix of Kubernetes objects.
 pub const KEY: &[u8] = b"/xebec/masters-bundle";
 pub const NO_KEYS: &str = "the store contains no cluster keys";
-/// How often a write is tried that others overtake.
+/// The maximum number of attempts for a write that conflicts with concurrent writes.
 const ATTEMPTS: u32 = 8;
-/// The wait after a call of the store that failed.
+/// The delay before a failed store call is retried.
 const RETRY: Duration = Duration::from_millis(500);
 
 /// The keys as the store has them.
 struct StoredKeys {
-    /// None if they are encrypted with another server token than this master's.
+    /// The decrypted keys, or `None` if they are encrypted with a different server token than this master's.
     bundle: Option<Bundle>,
     revision: i64,
 }
 
-/// Takes over what the store decides on, before this master's certificates are used; whether files have changed.
+/// Writes the store's rotated CAs and keys to this master's files, before its certificates are used. Returns whether any file changed.
 pub async fn adopt(store: &Store, server: &Path) -> Result<bool> {
     match kept(store, server).await? {
         None => Ok(false),
@@ -50,7 +50,7 @@ pub async fn adopt(store: &Store, server: &Path) -> Result<bool> {
     }
 }
 
-/// Puts the keys of this master into the store, unless they are there as they are.
+/// Writes this master's keys to the store, unless the store already has the same keys.
 pub async fn keep_bundle(store: &Store, server: &Path) -> Result<()> {
     // It is one of them, and made here if there is none.
     server_token::read_or_create(server)?;
@@ -94,7 +94,7 @@ pub async fn replace<E>(
     bail!("too many conflicting updates of the cluster keys; try again")
 }
 
-/// Takes over every change, as long as the store goes on.
+/// Watches the keys in the store and applies every change, for as long as the store runs.
 pub async fn keep_watching(store: Store, server: std::path::PathBuf, pki: Pki) {
     // Files have changed that are not taken over yet.
     let mut due = false;
@@ -157,7 +157,8 @@ async fn kept(store: &Store, server: &Path) -> Result<Option<StoredKeys>> {
     }))
 }
 
-/// Whether it was put: not if the entry is another than that of `revision`, 0 for none.
+/// Writes the bundle by compare-and-swap, and returns whether it succeeded. `revision` is the expected revision of the entry, or 0 if there
+/// must be none.
 async fn put(store: &Store, server: &Path, bundle: &Bundle, revision: i64) -> Result<bool> {
     let range = KeyRange::single(Bytes::from_static(KEY));
     let compare = Compare {
@@ -194,7 +195,7 @@ pub async fn read(store: &Store) -> Result<Option<KeyValue>> {
     Ok(response.kvs.into_iter().next())
 }
 
-/// Takes the keys out of the store in `server` and writes them as files, where they are missing.
+/// Extracts the keys from the store in `server`, and writes the key files that are missing.
 pub fn recover(server: &Path, token: &Token) -> Result<()> {
     let bundle = bundle_of(
         &StoppedMember::open_accepting_loss(&server.join("store"))?,
@@ -211,7 +212,7 @@ pub fn bundle_of(member: &StoppedMember, token: &Token) -> Result<Bundle> {
     open_bundle(member.get(KEY)?, &server_token_of(member, token)?)
 }
 
-/// The bundle in the value of [`KEY`].
+/// Decrypts the bundle in the value of [`KEY`].
 pub fn open_bundle(encrypted: Option<Bytes>, token: &JoinToken) -> Result<Bundle> {
     let plain = encryption::decrypt(&token.bootstrap.secret, &encrypted.context(NO_KEYS)?).context(
         "cannot decrypt the cluster keys: --token must be the server token, which was in DATA_DIR/server/token",

@@ -8,16 +8,17 @@ use std::time::Duration;
 use raft_store::Store;
 use tokio::time::{Instant, sleep};
 
-/// For how long a member that has never started may be silent.
+/// How long a member that has never started may be unresponsive before it is removed.
 pub const EXPIRY: Duration = Duration::from_secs(300);
 const PERIOD: Duration = Duration::from_secs(2);
 
-/// Since when each unstarted member has been silent. Every master keeps count, so that an election does not restart the wait.
+/// The time since which each unstarted member has been unresponsive. Every master tracks this, so that an election does not restart the
+/// wait.
 #[derive(Default)]
 struct Silence(BTreeMap<u64, Instant>);
 
 impl Silence {
-    /// Takes the members that are silent `now`, and returns those that have been for too long.
+    /// Records the members that are unresponsive `now`, and returns those that have been unresponsive for too long.
     fn expired(&mut self, silent: &[u64], now: Instant) -> Vec<u64> {
         self.0.retain(|id, _| silent.contains(id));
         let mut expired = silent.to_vec();
@@ -26,7 +27,7 @@ impl Silence {
     }
 }
 
-/// Never returns.
+/// Keeps removing members that were added and never started. Never returns.
 pub async fn keep_removing(store: &Store) {
     let mut silence = Silence::default();
     loop {
@@ -50,7 +51,8 @@ pub async fn keep_removing(store: &Store) {
     }
 }
 
-/// One that responds is still receiving the data, and a learner was added by an operator.
+/// Returns the ids of the unstarted voters that do not respond. A member that responds is still receiving the data, and a learner was added
+/// by an operator.
 async fn silent_members(store: &Store) -> Vec<u64> {
     let (members, health) = (
         store.members(false).await.unwrap_or_default(),
@@ -76,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_unbroken_silence_expires() {
+    fn unstarted_member_expires_only_if_continuously_unresponsive() {
         let (mut silence, start) = (Silence::default(), Instant::now());
         for (seconds, silent, expired) in [
             (0, &[1, 2][..], &[][..]),

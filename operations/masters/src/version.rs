@@ -1,4 +1,5 @@
-//! Versions of Xebec: which may follow which, and what each one brought that the one before cannot handle. Pure.
+//! Versions of Xebec: which upgrades and downgrades are allowed, and which formats each version introduced that its predecessor cannot
+//! handle. Pure.
 
 pub use semver::Version;
 
@@ -20,12 +21,13 @@ pub struct SkippedVersion {
     minor: u64,
 }
 
-/// This program's.
+/// Returns the version of this program.
 pub fn own() -> Version {
     Version::parse(env!("CARGO_PKG_VERSION")).expect("cargo has checked it")
 }
 
-/// Refuses stopped data that `to` cannot open: those of every earlier version open, those of the next minor version too.
+/// Rejects a stopped master's data if version `to` cannot open it. A version opens the data of every earlier version and of the next minor
+/// version.
 pub fn check_data(last_used_by: &Version, to: &Version) -> Result<(), SkippedVersion> {
     if last_used_by <= to {
         Ok(())
@@ -54,21 +56,21 @@ pub fn check_step(from: &Version, to: &Version) -> Result<(), SkippedVersion> {
     })
 }
 
-/// Something in the store that masters before a version cannot read.
+/// A data format in the store that masters older than a certain version cannot read.
 pub struct Format {
     pub since: Version,
     pub what: &'static str,
     pub has_key: fn(&[u8]) -> bool,
 }
 
-/// A master writes one of these only when every master can read it.
+/// The data formats that a master writes only when every master can read them.
 pub const FORMATS: [Format; 1] = [Format {
     since: Version::new(0, 2, 0),
     what: "custom resources",
     has_key: is_custom_resource,
 }];
 
-/// `/registry/GROUP/…`. Two built-in kinds have such keys, too.
+/// Returns whether `key` is that of a custom resource, `/registry/GROUP/…`. Two built-in kinds have such keys too, and are excluded.
 fn is_custom_resource(key: &[u8]) -> bool {
     let below = key.strip_prefix(b"/registry/").unwrap_or_default();
     let group = below.split(|byte| *byte == b'/').next().unwrap_or_default();
@@ -80,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_minor_version_is_skipped() {
+    fn running_cluster_cannot_skip_a_minor_version() {
         for (from, to, first) in [
             ("0.1.0", "0.2.7", None),
             ("0.2.7", "0.1.0", None),
@@ -100,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn stopped_data_open_in_every_later_version_and_in_the_one_before() {
+    fn data_opens_in_every_later_version_and_in_the_previous_minor_version() {
         for (last, to, opens) in [
             ("0.1.0", "0.3.0", true),
             ("0.1.0", "2.4.0", true),
@@ -114,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn only_custom_resources_wait() {
+    fn only_keys_of_custom_resources_are_classified_as_custom_resources() {
         for (key, waits) in [
             ("/registry/example.com/widgets/a", true),
             ("/registry/configmaps/a.b/c.d", false),

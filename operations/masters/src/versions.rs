@@ -1,5 +1,5 @@
-//! Which version each master runs, and so what may be written. A master records its version with each sign of
-//! life. The first release records none: its sign is newer than any record.
+//! Tracks which version each master runs, and therefore which formats may be written. A master records its version with each heartbeat. The
+//! first release records no version, and is recognized by a heartbeat that is newer than any record.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,13 +17,13 @@ use tokio_util::sync::CancellationToken;
 use super::heartbeat;
 use crate::version::{self, FORMATS, Version};
 
-/// Each master's record is its name below this.
+/// The prefix of the version records. Each master's key is this prefix followed by its name.
 pub(crate) const PREFIX: &str = "/xebec/versions/";
-/// Holds records and signs.
+/// The common prefix of the version records and the heartbeat keys.
 const BOTH: &str = "/xebec/";
-/// The wait after a call of the store that failed.
+/// The delay before a failed store call is retried.
 const RETRY: Duration = Duration::from_millis(500);
-/// The heartbeat of a master that has stopped is gone within this, even if a new leader gave its lease more time.
+/// The longest time until the heartbeat of a stopped master expires, even if a new leader has extended its lease.
 const HEARTBEAT_EXPIRES_WITHIN: Duration = Duration::from_secs(15);
 
 /// The write that records this master's version.
@@ -35,7 +35,7 @@ pub fn record(name: &str) -> PutRequest {
     }
 }
 
-/// By master: the revision of its last write, and the version that this shows.
+/// For each master, the revision of its last heartbeat or version record, and the version that this write implies.
 #[derive(Default)]
 struct Recorded(BTreeMap<String, (i64, Version)>);
 
@@ -68,8 +68,8 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// Starts watching them. Refuses to go on beside a master whose version is too far from this one's, unless that is an
-    /// older one that has stopped.
+    /// Starts watching the masters' versions. Fails if another master's version is too far from this master's, unless that master is older
+    /// and has stopped.
     pub async fn negotiate(store: &Store, name: &str, health: &Health) -> Result<Self> {
         let mut recorded = Recorded::default();
         // Masters that have been silent since before records were kept.
@@ -99,18 +99,18 @@ impl Versions {
         Ok(Self { store, recorded })
     }
 
-    /// What a master runs, or ran last.
+    /// Returns the version that the named master runs, or ran last.
     pub fn of(&self, name: &str) -> Option<Version> {
         self.recorded.borrow().of(name).cloned()
     }
 
-    /// Why this key may not be written yet.
+    /// Returns the reason why `key` may not be written yet, if there is one.
     pub fn forbids(&self, key: &[u8]) -> Option<String> {
         let format = FORMATS.into_iter().find(|format| (format.has_key)(key))?;
         self.require(&format.since, format.what)
     }
 
-    /// Why `what`, which masters know `since` a version, cannot be had yet.
+    /// Returns the reason why the feature `what` is not available yet, if a master is older than the version `since`.
     pub fn require(&self, since: &Version, what: &str) -> Option<String> {
         let recorded = self.recorded.borrow();
         let mut older = recorded.0.iter().filter(|(_, (_, has))| has < since);
@@ -130,7 +130,7 @@ impl Versions {
     }
 }
 
-/// Why this master cannot run beside the one of this name, as long as that one's heartbeat is there.
+/// Returns the version conflict that keeps this master from running beside the master `name` while that master's heartbeat exists.
 fn conflict(
     store: &Store,
     name: &str,
@@ -149,7 +149,7 @@ fn conflict(
     Ok(step.err().filter(|_| !lease_key.kvs.is_empty()))
 }
 
-/// Reads this member's own state, which needs no leader; returns its revision.
+/// Loads the version records from this member's local state, which needs no leader, and returns the revision of the read.
 async fn read(store: &Store, recorded: &watch::Sender<Recorded>) -> Result<i64, Error> {
     let request = RangeRequest {
         range: KeyRange::prefix(BOTH),

@@ -26,7 +26,7 @@ use crate::temp_dir::TempDir;
 use crate::{envtest, simulation};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The default of `xebec server`.
+/// The limit on the number of terminated pods, equal to the default of `xebec server`.
 const TERMINATED_PODS_LIMIT: usize = 12_500;
 
 /// What a test cluster is started with. [`ControlPlaneConfig`] explains the fields that it shares.
@@ -56,15 +56,16 @@ pub struct Cluster {
     controllers: ControllerList,
     store: MemoryStore,
     header: Header,
-    /// The state's admission webhooks, until the start is over. Their servers do not run yet, and would block it.
+    /// The admission webhooks of the loaded state, held back until the start is finished. Their servers do not run yet, so they would block
+    /// the start.
     webhooks: Vec<Entry>,
-    /// Scheduler and controllers run as long as this exists.
+    /// A guard that keeps the scheduler and the controllers running for as long as it exists.
     _leadership: Box<dyn Send>,
     directory: TempDir,
 }
 
 impl Cluster {
-    /// Returns once the API is served.
+    /// Starts a test cluster from a state, and returns once the API is served.
     pub async fn start(options: Options, State { header, objects }: State) -> Result<Self> {
         let directory = TempDir::create("/tmp")?;
         // Syncing the certificates would take longer than the rest of the start.
@@ -126,8 +127,8 @@ impl Cluster {
         self.directory.path.join("kubeconfig")
     }
 
-    /// Creates so many simulated Nodes, and acts as the agent of these and of all others that have their label. Returns the
-    /// names of the former.
+    /// Creates `count` simulated Nodes and returns their names. It also acts as the agent of these Nodes and of all others that have the
+    /// simulation label.
     pub async fn simulate_nodes(&mut self, count: u16) -> Result<Vec<String>> {
         self.spawn(simulation::run(
             self.client.clone(),
@@ -138,8 +139,8 @@ impl Cluster {
             .context("cannot create the simulated nodes")
     }
 
-    /// Waits until pods can be created in the namespace `default`, and these nodes take them. It keeps in `awaited` what is missing.
-    /// Then the state's admission webhooks take effect.
+    /// Waits until pods can be created in the namespace `default` and `nodes` are ready for them, then activates the state's admission
+    /// webhooks. While it waits, `awaited` describes what is missing.
     pub async fn finish_start(&mut self, nodes: &[String], awaited: &mut String) -> Result<()> {
         *awaited = "the ServiceAccount default/default does not exist".into();
         while self.controllers.runs("serviceaccount-controller")

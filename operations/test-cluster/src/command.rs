@@ -19,7 +19,8 @@ const FORWARDED: [Signal; 4] = [
     Signal::SIGINT,
     Signal::SIGQUIT,
 ];
-/// Clients prefer the cluster that variables with these prefixes name to that of `KUBECONFIG`. In CI, that is often a real one.
+/// The prefixes of the environment variables that point to other clusters. Clients prefer such a cluster to that of `KUBECONFIG`, and in CI
+/// it is often a real one.
 const OF_OTHER_CLUSTERS: [&str; 7] = [
     "KUBERNETES_SERVICE_",
     "KUBERNETES_MASTER",
@@ -126,8 +127,8 @@ fn end_with_this_thread(command: &mut Command) {
     }
 }
 
-/// A terminal sends Ctrl-C to the whole foreground group, so the command has it already. Many test runners skip their clean-up
-/// at a second one.
+/// Returns whether `signal` came from the terminal. A terminal sends Ctrl-C to the whole foreground group, so the command has already
+/// received it, and many test runners skip their clean-up on a second one.
 fn is_from_terminal(signal: Signal) -> bool {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields: Vec<&str> = stat

@@ -16,12 +16,12 @@ use serde_json::Value;
 use crate::reconcile::{finish_deletion, reconcile};
 
 const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How the names of envtest's own temporary directories begin.
+/// The name prefix of envtest's own temporary directories.
 const TEMPORARY: &str = "k8s_test_framework_";
 
-/// Completes when the process that is the parent now has ended. It then removes `directory`, if envtest would have done so.
+/// Completes when the current parent process has ended. It then removes `directory`, if envtest would have done so.
 ///
-/// `PR_SET_PDEATHSIG` would fire when the parent's thread ends, which Go's threads do while the test goes on.
+/// `PR_SET_PDEATHSIG` is not used because it fires when the parent's thread ends, and Go's threads end while the test continues.
 pub fn parent_ended(directory: Option<&Path>) -> impl Future<Output = ()> {
     let parent = parent_id();
     async move {
@@ -39,7 +39,8 @@ pub fn parent_ended(directory: Option<&Path>) -> impl Future<Output = ()> {
     }
 }
 
-/// A pod that a test has bound to a Node has no agent that confirms its deletion, and would keep its namespace forever.
+/// Finishes the deletion of terminating pods. A pod that a test has bound to a Node has no agent that confirms its deletion, and would
+/// block the deletion of its namespace forever.
 pub(crate) async fn finish_pod_deletions(client: Client) {
     let (informers, client) = (Informers::new(client.backend().clone()), &client);
     let (pods, namespaces, queue) = (

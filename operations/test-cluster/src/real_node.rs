@@ -36,7 +36,8 @@ pub const NAME: &str = "xebec";
 pub const COMMAND: &str = "test-node";
 /// The agent's data directory, in the node's temporary directory.
 const DATA: &str = "data";
-/// The defaults are shares of the disk, which a developer's machine seldom has free.
+/// The agent's flags for disk eviction and image garbage collection. The defaults are percentages of the disk, which a developer's machine
+/// seldom has free.
 const DISK_FLAGS: [&str; 2] = [
     "--eviction-hard=memory.available<100Mi,nodefs.available<256Mi,imagefs.available<256Mi",
     "--image-gc-high-threshold=100",
@@ -108,13 +109,13 @@ impl RealNode {
         }
     }
 
-    /// Completes if the node ends by itself. It has then printed why.
+    /// Completes if the node exits by itself, in which case it has already printed the reason.
     pub async fn ended(&mut self) -> Error {
         let _ = self.supervisor.wait().await;
         anyhow!("the node has not started")
     }
 
-    /// Kills the node's processes, and waits until all that it had is removed.
+    /// Kills the node's processes, and waits until all of its resources are removed.
     pub async fn remove(mut self) {
         drop(self.input);
         // Both report their errors themselves.
@@ -125,7 +126,8 @@ impl RealNode {
     }
 }
 
-/// The supervisor's whole life.
+/// Runs the node's supervisor process: it prepares the temporary directory, starts the init process in a new PID namespace, and waits for
+/// it.
 pub fn supervise(images: &[PathBuf], agent_flags: &[OsString]) -> Result<()> {
     // `/tmp` is often in memory, and images are large.
     let directory = TempDir::create("/var/tmp")?;

@@ -1,4 +1,4 @@
-//! The loop of this crate's small controllers.
+//! The reconcile loop that this crate's small controllers share.
 
 use api_client::{Client, DeleteOptions, Informer, Kind, ObjectKey, WorkQueue};
 use api_machinery::{ObjectExt, Status};

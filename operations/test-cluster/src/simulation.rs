@@ -17,7 +17,7 @@ pub(crate) use pod_status::has_ended;
 /// A Node is simulated while this label is `true`.
 pub(crate) const LABEL: &str = "xebec.io/simulated";
 
-/// Creates those of so many Nodes that do not exist, and their StorageClass. Returns the Nodes' names.
+/// Creates `count` simulated Nodes and their StorageClass, unless they exist. Returns the Nodes' names.
 pub(crate) async fn create(client: &Client, count: u16) -> Result<Vec<String>, Status> {
     let names: Vec<String> = (1..=count).map(|number| format!("node-{number}")).collect();
     for name in &names {
@@ -29,7 +29,7 @@ pub(crate) async fn create(client: &Client, count: u16) -> Result<Vec<String>, S
     Ok(names)
 }
 
-/// Runs until it is dropped. Pods get one address from each of `pod_ranges`.
+/// Runs the simulation until the future is dropped. Pods get one address from each of `pod_ranges`.
 pub(crate) async fn run(client: Client, pod_ranges: Vec<IpNet>) {
     let informers = Informers::new(client.backend().clone());
     tokio::join!(
@@ -64,7 +64,7 @@ fn now() -> String {
     format!("{:.0}", Timestamp::now())
 }
 
-/// The condition of that type, or null.
+/// Returns the condition of type `kind` in `status`, or null.
 pub(crate) fn condition<'a>(status: &'a Value, kind: &str) -> &'a Value {
     status
         .list(&["conditions"])

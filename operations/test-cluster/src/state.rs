@@ -1,4 +1,4 @@
-//! The objects of a test cluster that does not run, and their file: a line of JSON with the [`Header`], and one for each key.
+//! The objects of a stopped test cluster, and their file format: one line of JSON with the [`Header`], and one line for each key.
 
 mod detach;
 
@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::temp_dir::TempDir;
 
-/// How the file begins, in every format.
+/// The bytes with which a state file begins, in every format version.
 const MAGIC: &[u8] = b"{\"xebecState\":";
 const FORMAT: u32 = 1;
 const LOCAL_DRIVER: &str = "local.xebec.io";
@@ -58,7 +58,7 @@ struct Line<T> {
 }
 
 impl State {
-    /// A cluster without objects.
+    /// Creates the state of a cluster without objects.
     pub fn new(settings: ClusterSettings) -> Self {
         Self {
             header: Header {
@@ -99,7 +99,7 @@ impl State {
         Ok((state, notes))
     }
 
-    /// Whether it has the driver of the StorageClass `local`.
+    /// Returns whether the state contains the driver of the StorageClass `local`.
     pub fn has_local_storage(&self) -> bool {
         let key = format!("/registry/csidrivers/{LOCAL_DRIVER}");
         self.objects.iter().any(|entry| entry.key == key)
@@ -167,7 +167,8 @@ impl State {
         Ok(Self { header, objects })
     }
 
-    /// Begins a file, for its owner alone since it holds Secrets. An old one stays until [`Self::write`] has succeeded.
+    /// Creates a draft of the state file, readable only by its owner because it holds Secrets. An existing file is kept until
+    /// [`Self::write`] has succeeded.
     pub fn create_file(path: &Path) -> Result<Draft> {
         ensure!(
             path.is_file() || !path.exists(),
@@ -201,7 +202,7 @@ fn line(value: &impl Serialize) -> Result<Vec<u8>> {
     Ok(line)
 }
 
-/// The settings of a snapshot that has none: the defaults, with the range that its Services have.
+/// Returns the settings for a snapshot that stores none: the defaults, with the address range that its Services use.
 fn settings_of(objects: &[Entry]) -> Result<ClusterSettings> {
     let mut flags = Values::new();
     if let Some(entry) = objects

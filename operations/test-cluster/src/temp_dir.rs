@@ -10,17 +10,18 @@ use nix::unistd::geteuid;
 use crate::real_node::cgroups;
 
 const PREFIX: &str = "xebec-run-";
-/// This file is made once the lock is held. A directory without it is just being created, or is not ours.
+/// The name of the marker file that is created once the lock is held. A directory without it is still being created, or does not belong to
+/// a test cluster.
 const MARKER: &str = ".test-cluster";
 
-/// It is removed when it is dropped.
+/// A test cluster's temporary directory, which is removed when this value is dropped.
 pub(crate) struct TempDir {
     pub path: PathBuf,
     _lock: File,
 }
 
 impl TempDir {
-    /// Creates one below `$TMPDIR` if this user can write there, or else below `default_parent`.
+    /// Creates a temporary directory in `$TMPDIR` if this user can write there, or else in `default_parent`.
     pub fn create(default_parent: &str) -> Result<Self> {
         if let Some(parent) = std::env::var_os("TMPDIR").filter(|path| !path.is_empty()) {
             match Self::create_in(Path::new(&parent)) {

@@ -1,7 +1,8 @@
-//! Who may use the page: other users of the machine reach loopback too, and so does every site in the same browser.
+//! Access control for the web page. It is needed because other users of the machine can reach loopback too, and so can every site in the
+//! same browser.
 //!
-//! The link's token works once, and is exchanged for a session token that the page sends in a header. A cookie would also go to
-//! every other port of loopback.
+//! The link's token works once, and is exchanged for a session token that the page sends in a header. A cookie would also be sent to every
+//! other port of loopback.
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use http::HeaderMap;
@@ -38,7 +39,7 @@ impl Access {
         self.link.lock().clone()
     }
 
-    /// The session token for the link's, which is replaced.
+    /// Exchanges the link's one-time token in `headers` for the session token, and generates a new link token.
     pub fn redeem(&self, headers: &HeaderMap) -> Option<String> {
         let mut link = self.link.lock();
         bears(headers, &link).then(|| {
@@ -52,7 +53,8 @@ impl Access {
     }
 }
 
-/// The host's name guards against DNS rebinding. Its port is free, for `ssh -L`.
+/// Returns whether a request comes from the page's own origin. The host name must be a loopback name, which guards against DNS rebinding.
+/// Any port is allowed, for `ssh -L`.
 pub fn is_same_origin(headers: &HeaderMap) -> bool {
     let host = header(headers, "host").unwrap_or_default();
     let is_loopback = host

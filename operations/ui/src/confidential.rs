@@ -1,4 +1,5 @@
-//! The values that workloads are given. A failure may quote any of them, so the report removes them from messages and logs.
+//! Collects the possibly confidential values that are passed to workloads. A failure may quote any of them, so the report redacts them from
+//! messages and logs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,9 +10,9 @@ use futures::future::join_all;
 use kube::Client;
 use serde_json::Value;
 
-/// A shorter value would match parts of ordinary words.
+/// The minimum length of a value that is redacted. A shorter value would match parts of ordinary words.
 const MIN_LENGTH: usize = 6;
-/// The number of Secrets and ConfigMaps that are read, and the time that this may take.
+/// The maximum number of Secrets and ConfigMaps that are read, and the timeout for reading them.
 const MAX_READS: usize = 200;
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -23,8 +24,8 @@ pub struct Confidential {
 }
 
 impl Confidential {
-    /// Collects variables, commands, arguments and HTTP headers at any depth. With the namespace of a workload that fails, it also
-    /// collects the references to further values.
+    /// Collects environment variables, commands, arguments and HTTP headers at any depth of `spec`. If `failing_in` gives the namespace of
+    /// a failing workload, it also collects the references to further values.
     pub fn collect(&mut self, spec: &Value, failing_in: Option<&str>) {
         spec.list(&[])
             .iter()
@@ -62,7 +63,7 @@ impl Confidential {
         );
     }
 
-    /// All values, with those of the references that the user may read.
+    /// Returns all collected values, including those in the referenced Secrets and ConfigMaps that the user may read.
     pub async fn resolve(mut self, client: &Client) -> BTreeSet<String> {
         let reads = self.sources.iter().take(MAX_READS).map(async |path| {
             let request = http::Request::get(path).body(Vec::new()).ok()?;

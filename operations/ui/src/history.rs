@@ -1,11 +1,11 @@
-//! The request for the journal of changes, from what the page asks for. Pure.
+//! Builds the API request for the journal of changes from the page's query. Pure.
 
 use api_machinery::dns_subdomain_errors;
 
-/// No other parameter is passed on, so the page cannot ask for the values of Secrets.
+/// The query parameters that are forwarded to the API. No others are, so the page cannot request the values of Secrets.
 const PARAMETERS: [&str; 5] = ["resource", "name", "before", "limit", "diff"];
 
-/// The API's path and query; none if the namespace is invalid.
+/// Returns the API path and query for the page's `query`, or `None` if the namespace is invalid.
 pub fn path(query: &str) -> Option<String> {
     let (mut scope, mut passed) = (String::new(), Vec::new());
     for pair in query.split('&') {

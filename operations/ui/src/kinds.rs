@@ -48,7 +48,7 @@ pub static WORKLOADS: [Kind; 5] = [
     kind("Job", "batch/v1", "jobs", workload::job),
     kind("CronJob", "batch/v1", "cronjobs", workload::cron_job),
 ];
-/// Where the causes of a workload's trouble are.
+/// The kinds whose objects can explain why a workload fails.
 pub static CAUSES: [Kind; 4] = [
     kind("Pod", "v1", "pods", pod::describe),
     kind("Event", "v1", "events", event),
@@ -75,7 +75,7 @@ pub static NETWORK: [Kind; 3] = [
         network::ingress,
     ),
 ];
-/// Only the report has them.
+/// The NetworkPolicy kind, which only the report shows.
 pub static POLICIES: Kind = kind(
     "NetworkPolicy",
     "networking.k8s.io/v1",
@@ -83,7 +83,7 @@ pub static POLICIES: Kind = kind(
     network::policy,
 );
 static VOLUMES: Kind = kind("PersistentVolume", "v1", "persistentvolumes", volume).cluster_scoped();
-/// It has no watch.
+/// The NodeMetrics kind, which cannot be watched.
 pub static NODE_METRICS: Kind = kind(
     "NodeMetrics",
     "metrics.k8s.io/v1beta1",
@@ -126,7 +126,7 @@ impl Kind {
     }
 }
 
-/// The key of the controller; that of a ReplicaSet's Deployment.
+/// Returns the row key of the object's controller. If the controller is a ReplicaSet of a Deployment, returns the Deployment's key.
 fn owner(object: &Value) -> String {
     let Some(owner) = object
         .owner_references()
@@ -145,7 +145,7 @@ fn owner(object: &Value) -> String {
     }
 }
 
-/// The message of a condition that has this status.
+/// Returns the message of the condition `name` if the condition has the given `status`.
 fn condition<'a>(object: &'a Value, name: &str, status: &str) -> Option<&'a str> {
     let mut conditions = object.list(&["status", "conditions"]).iter();
     Some(
@@ -187,7 +187,7 @@ fn event(mut row: Row, event: &Value) -> Row {
         .with("count", count.unwrap_or(1))
 }
 
-/// A claim or a volume.
+/// Fills in the row of a PersistentVolumeClaim or a PersistentVolume.
 fn volume(row: Row, volume: &Value) -> Row {
     let (spec, status) = (&volume["spec"], &volume["status"]);
     let (level, phase) = match status.text(&["phase"]) {

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use aho_corasick::AhoCorasick;
 use regex::Regex;
 
-/// The groups `keep` and `cause` stay; the rest of a match goes.
+/// The regular expressions that match text to redact. The capture groups `keep` and `cause` are kept, and the rest of a match is removed.
 const PATTERNS: [&str; 14] = [
     // Commands and variables, as runc, crun, containerd and the hooks of version 0.3 quote them. `$(VAR)` is expanded there.
     r#"(?<keep>\bexec: )\\*".*?(?<cause>: (executable file not found in \$PATH|no such file or directory|permission denied)|(?m:$))"#,
@@ -51,7 +51,7 @@ impl KnownSecrets {
         Self(matcher.expect("the values are less than 2 GiB"))
     }
 
-    /// The text without these values, and without what [`redact`] removes.
+    /// Returns `text` without the known secrets, and without what [`redact`] removes.
     pub fn remove_from(&self, text: &str) -> String {
         without(
             text,
@@ -63,12 +63,13 @@ impl KnownSecrets {
     }
 }
 
-/// The text without what looks like a credential, and without quoted commands.
+/// Returns `text` without anything that looks like a credential, and without quoted commands.
 pub fn redact(text: &str) -> String {
     without(text, Vec::new())
 }
 
-/// Everything is found before anything is replaced: one replacement could hide a part of another secret from the search.
+/// Returns `text` with the `secrets` ranges and all matches of the patterns redacted. All matches are found before any is replaced, because
+/// one replacement could hide part of another secret from the search.
 fn without(text: &str, mut secrets: Vec<Range<usize>>) -> String {
     static COMPILED: LazyLock<[Regex; PATTERNS.len()]> = LazyLock::new(|| {
         PATTERNS.map(|pattern| {
@@ -103,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn credentials_go_and_the_rest_stays() {
+    fn credentials_are_redacted_and_other_text_is_kept() {
         for secret in [
             "-----BEGIN EC PRIVATE KEY-----\nhunter2\n-----END EC PRIVATE KEY-----",
             "client-key-data: LS0tLS1CRUdJThunter2=",

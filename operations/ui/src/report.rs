@@ -11,7 +11,7 @@ use crate::redact::KnownSecrets;
 use crate::row::{Row, Rows};
 use crate::sources;
 
-/// Of each kind; those that need attention come first.
+/// The maximum number of rows of each kind in the report. Rows that need attention come first.
 const MAX_ROWS: usize = 1000;
 const MAX_LOGS: usize = 20;
 const LOG_LIMITS: &str = "tailLines=100&limitBytes=65536";
@@ -62,7 +62,7 @@ fn line(row: &Row, secrets: &KnownSecrets) -> String {
     line + "\n"
 }
 
-/// What a probe's command printed, or its server responded, is the application's own output.
+/// Removes a probe's command output or HTTP response from the message `why`, because that is the application's own output.
 fn without_probe_output(why: &str) -> String {
     const OF_THE_NODE: [&str; 4] = [
         "HTTP probe failed with statuscode",

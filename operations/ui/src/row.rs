@@ -1,4 +1,4 @@
-//! What is shown of one object, master, certificate or problem.
+//! A row of the UI: the data that is shown for one object, master, certificate or problem.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,14 +6,14 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-/// By [`Row::key`].
+/// Rows keyed by [`Row::key`].
 pub type Rows = BTreeMap<Arc<str>, Arc<Row>>;
 
 /// How much attention a row needs, least first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
-    /// Finished, or turned off.
+    /// The object has finished, or is turned off.
     Idle,
     #[default]
     Ok,
@@ -27,13 +27,13 @@ pub struct Row {
     pub namespace: String,
     pub name: String,
     pub level: Level,
-    /// A word, as kubectl shows it.
+    /// The status in one word, as kubectl shows it.
     pub status: String,
-    /// The cause of the status, where that needs one.
+    /// The cause of the status, if the status needs an explanation.
     pub why: String,
     /// The key of a pod's workload, or of an Event's object.
     pub owner: String,
-    /// What only this kind has.
+    /// The fields that are specific to the row's kind.
     #[serde(flatten)]
     pub fields: Map<String, Value>,
 }
@@ -71,12 +71,12 @@ impl Row {
         self
     }
 
-    /// `KIND/NAMESPACE/NAME`.
+    /// Returns the row's key, `KIND/NAMESPACE/NAME`.
     pub fn key(&self) -> String {
         key(self.kind, &self.namespace, &self.name)
     }
 
-    /// A field's text; empty if it has none.
+    /// Returns the text of a kind-specific field, or an empty string if there is none.
     pub fn text(&self, field: &str) -> &str {
         self.fields
             .get(field)

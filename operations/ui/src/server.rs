@@ -50,7 +50,7 @@ const HEADERS: [(&str, &str); 5] = [
     ("cross-origin-resource-policy", "same-origin"),
     ("x-content-type-options", "nosniff"),
 ];
-/// The browser parses a line without a pause.
+/// The maximum number of rows in one line of the stream, which the browser parses without yielding.
 const ROWS_PER_LINE: usize = 250;
 const LOG_LINES: usize = 500;
 
@@ -61,7 +61,7 @@ struct Server {
     on_token: Box<dyn Fn(&str) + Send + Sync>,
 }
 
-/// Serves until it is dropped. `on_token` gets the first link's token, and the next whenever one was used.
+/// Serves the UI until the future is dropped. `on_token` receives the token of the first link, and a new token whenever one has been used.
 pub async fn serve(
     listener: TcpListener,
     sources: &Sources,
@@ -133,7 +133,7 @@ async fn session(
     Ok(session)
 }
 
-/// All rows, then their changes. A slow reader skips states, and nothing queues up for it.
+/// Streams all rows, and then their changes. A slow reader skips intermediate states, so nothing queues up for it.
 async fn rows(State(server): State<Arc<Server>>) -> Body {
     let mut view = server.view.clone();
     view.mark_changed();
@@ -148,11 +148,11 @@ async fn rows(State(server): State<Arc<Server>>) -> Body {
     Body::from_stream(changes.map(Ok::<_, Infallible>))
 }
 
-/// A key and its row; none if that is gone.
+/// A change of one row: its key, and the new row or `None` if it was removed.
 #[derive(Serialize)]
 struct Change<'a>(&'a str, Option<&'a Row>);
 
-/// Lines that are JSON arrays of changes. An empty array ends them.
+/// Encodes the changes from `sent` to `now` as lines that are JSON arrays, followed by an empty array that marks the end.
 fn difference(sent: &Rows, now: &Rows) -> String {
     let changed = now
         .iter()
@@ -203,7 +203,7 @@ async fn changes(
     relay(&server, history::path(&query.unwrap_or_default())).await
 }
 
-/// Streams the API's response to a GET. Without a `path`, the page has sent an invalid name.
+/// Streams the API's response to a GET of `path`. A `path` of `None` means that the page sent an invalid name.
 async fn relay(server: &Server, path: Option<String>) -> Result<Response, (StatusCode, String)> {
     let request = path.and_then(|path| http::Request::get(path).body(Vec::new().into()).ok());
     let request = request.ok_or((StatusCode::BAD_REQUEST, "invalid name".to_owned()))?;
@@ -224,7 +224,7 @@ struct Pod {
     pod: String,
 }
 
-/// Null for a pod that has not been measured.
+/// Returns a pod's resource usage, or null if the pod has not been measured.
 async fn usage(
     State(server): State<Arc<Server>>,
     Query(Pod { namespace, pod }): Query<Pod>,

@@ -1,4 +1,5 @@
-//! Fills rows from the API, once or by watches. What cannot be read becomes a row of the kind `Notice`, and the rest goes on.
+//! Fills rows from the API, once or by watches. A source that cannot be read becomes a row of the kind `Notice`, and the other sources
+//! continue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,22 +20,22 @@ use crate::kinds::{self, CAUSES, Kind, NETWORK, NODE_METRICS, POLICIES, WORKLOAD
 use crate::row::{Level, Row, Rows};
 use crate::view;
 
-/// Changes within this reach the page together.
+/// The interval within which changes are batched before they are sent to the page.
 const BATCH: Duration = Duration::from_millis(400);
 const METRICS_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(3);
 const RETRY_FORBIDDEN: Duration = Duration::from_secs(60);
-/// Objects in one response, and the time that it may take.
+/// The number of objects in one page of a list, and the timeout for one page.
 const PAGE: u32 = 500;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The rows of one cluster, as one user sees it.
 pub struct Sources {
     pub(crate) client: watch::Sender<Client>,
-    /// Lists collect them; watches do not.
+    /// The confidential values found in workloads. Only lists collect them; watches do not.
     confidential: Mutex<Confidential>,
     namespace: Option<String>,
-    /// By source.
+    /// The rows, grouped by their source.
     rows: Mutex<BTreeMap<&'static str, Rows>>,
     changed: Notify,
 }
@@ -43,7 +44,7 @@ fn is_forbidden(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 403)
 }
 
-/// An error of the client in words; its own text has the names of Rust types.
+/// Returns a readable message for a client error, whose own text contains the names of Rust types.
 pub fn message(error: &kube::Error) -> String {
     match error {
         kube::Error::Api(status) => status.message.clone(),
@@ -73,7 +74,8 @@ fn row(kind: &Kind, object: &mut DynamicObject) -> Row {
 }
 
 impl Sources {
-    /// Without a namespace: all of them or, for a user who may not list all pods, that of the kubeconfig's context.
+    /// Creates the sources for `namespace`. Without one, they cover all namespaces or, if the user may not list all pods, the namespace of
+    /// the kubeconfig's context.
     pub async fn new(client: Client, namespace: Option<String>) -> Self {
         let mut sources = Self {
             client: watch::Sender::new(client),
@@ -102,12 +104,12 @@ impl Sources {
         self.client.borrow().clone()
     }
 
-    /// Moves all watches to another master. Those at a master that has lost power would never end by themselves.
+    /// Moves all watches to another master. Watches on a master that has lost power would never end by themselves.
     pub fn switch_to(&self, client: Client) {
         self.client.send_replace(client);
     }
 
-    /// The only one that is shown.
+    /// Returns the only namespace that is shown, or `None` if all are shown.
     pub fn namespace(&self) -> Option<&str> {
         self.namespace.as_deref()
     }
@@ -195,7 +197,7 @@ impl Sources {
         .await;
     }
 
-    /// Everything, once.
+    /// Reads all sources once, and returns their rows.
     pub async fn read(&self) -> Rows {
         self.load(
             kinds::watched().chain([&NODE_METRICS, &POLICIES]),
@@ -205,7 +207,8 @@ impl Sources {
         self.view()
     }
 
-    /// The values that the workloads which were read are given. One that is also the name of an object is no secret.
+    /// Returns the confidential values of the workloads that were read. A value that is also the name of an object is not treated as a
+    /// secret.
     pub async fn confidential_values(&self) -> BTreeSet<String> {
         let confidential = std::mem::take(&mut *self.confidential.lock());
         let mut values = confidential.resolve(&self.client()).await;
@@ -216,7 +219,7 @@ impl Sources {
         values
     }
 
-    /// The workloads, pods without one, Services and Ingresses that were read and need attention, worst first.
+    /// Returns the rows that were read and need attention, worst first: workloads, pods without a workload, Services and Ingresses.
     pub fn failing(&self) -> Vec<Arc<Row>> {
         let all = self.view();
         let is_shown = |row: &Row| match row.kind {
@@ -306,7 +309,7 @@ impl Sources {
         }
     }
 
-    /// The rows from before stay until the list is complete.
+    /// Lists and watches one kind. The previous rows are kept until the list is complete.
     async fn watch(&self, kind: &Kind) -> watcher::Result<()> {
         let mut events =
             watcher::watcher(self.api(kind, self.namespace()), watcher::Config::default()).boxed();

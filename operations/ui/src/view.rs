@@ -1,4 +1,4 @@
-//! Joins rows: follows a workload that does not run to its pod, and that to its node, its claim or its last warning. Pure.
+//! Joins rows to find causes: follows a failing workload to its pod, and the pod to its node, its claim or its last warning. Pure.
 
 mod network;
 
@@ -47,11 +47,11 @@ pub fn join(rows: &Rows) -> Rows {
 
 struct Causes<'a> {
     rows: &'a Rows,
-    /// The last warning about each uid, or else its last Event. A name may have been another object's.
+    /// The last warning about each object, or else its last Event. The key is the uid, because a name may have belonged to another object.
     events: HashMap<&'a str, &'a Row>,
     /// Why the node stopped a container, by the pod's uid and the container's name.
     stops: HashMap<(&'a str, &'a str), &'static str>,
-    /// The worst pod of each workload. One that has failed and was replaced says least.
+    /// The worst pod of each workload. A pod that has failed and was replaced has the lowest priority, because it explains least.
     pods: HashMap<&'a str, &'a Row>,
 }
 
@@ -96,7 +96,7 @@ impl<'a> Causes<'a> {
         }
     }
 
-    /// None if the row itself says all that is known.
+    /// Returns the cause of the row's status from related rows, or `None` if the row itself says all that is known.
     fn of(&self, row: &Row) -> Option<String> {
         match row.kind {
             "Pod" if row.level == Level::Warning => self
@@ -124,7 +124,8 @@ impl<'a> Causes<'a> {
         (event.level >= at_least).then(|| event.why.clone())
     }
 
-    /// The exit code of a container that was sent SIGKILL or SIGTERM does not say why it was.
+    /// Returns why the node stopped the pod's failing container. The exit code of a container that was sent SIGKILL or SIGTERM does not
+    /// show the reason.
     fn stop(&self, pod: &Row) -> Option<String> {
         let failed = self.stops.get(&(pod.text("uid"), pod.text("failing")))?;
         let (subject, code) = pod.why.split_once("exited with code ")?;

@@ -1,1 +1,1 @@
-//! Empty: the build script does the work. Cargo runs it the earlier the more crates depend on this one.
+//! This crate is empty: its build script does the work. The more crates depend on this one, the earlier Cargo runs the script.

@@ -1,6 +1,6 @@
-//! The store behind etcd's API without the rest of the binary: quick to build, for trying a change of the API, for
-//! chaos and for measuring. Knows those of etcd's flags that a cluster needs; others are passed over. Logs warnings, or
-//! what `RUST_LOG` says.
+//! Serves the store behind etcd's API without the rest of the binary. It builds quickly, and is meant for trying API changes, for chaos
+//! tests and for benchmarks. It accepts the etcd flags that a cluster needs, and ignores the others. It logs warnings, or what `RUST_LOG`
+//! selects.
 
 use etcd_api::{Front, Options, TlsFiles};
 use raft_store::{Bootstrap, Config, Store};
@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// `--name=VALUE` or `--name VALUE`.
+/// Returns the value of a command-line flag, given as `--name=VALUE` or `--name VALUE`.
 fn flag(name: &str) -> Option<String> {
     let name = format!("--{name}");
     let mut arguments = std::env::args();

@@ -25,23 +25,23 @@ pub use state::auth_rows;
 /// How a member authenticates; the defaults are etcd's.
 #[derive(Clone, Debug)]
 pub struct AuthOptions {
-    /// Whether a store without users and roles may get some. Those that it has count in any case.
+    /// Whether users and roles may be added to a store that has none. Existing users and roles apply in any case.
     pub allows_users: bool,
-    /// `--auth-token`.
+    /// The kind of token that is issued (`--auth-token`).
     pub tokens: TokenProvider,
-    /// `--bcrypt-cost`.
+    /// The cost factor of password hashes (`--bcrypt-cost`).
     pub bcrypt_cost: u32,
-    /// The common name of a client's certificate is its user (`--client-cert-auth`).
+    /// Whether the common name of a client's certificate is taken as its user name (`--client-cert-auth`).
     pub common_names: bool,
 }
 
-/// What a client gets for its password.
+/// The kind of token that a client receives when it authenticates with a password.
 #[derive(Clone, Debug)]
 pub enum TokenProvider {
-    /// A random text, which a member forgets when it is unused for this long.
+    /// A random token, which a member forgets when it has been unused for this long.
     Simple(Duration),
     Jwt(Arc<Jwt>),
-    /// Nothing: only certificates authenticate.
+    /// No tokens are issued: only certificates authenticate.
     None,
 }
 

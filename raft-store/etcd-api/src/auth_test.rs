@@ -1,4 +1,4 @@
-//! No call passes without credentials, and none on permissions that were revoked on its way.
+//! Tests that no call succeeds without credentials, or with permissions that were revoked while it was in flight.
 
 use axum::body::Body;
 use http::HeaderValue;
@@ -13,7 +13,7 @@ use crate::front::{Front, Options};
 use crate::methods::METHODS;
 use crate::serve::Endpoints;
 
-/// The beginning of the response, or its gRPC status.
+/// Sends a request to `path`, and returns the beginning of the response body, or the message of its gRPC status.
 async fn call(front: &Front, path: &str, header: (&str, &str), body: Vec<u8>) -> String {
     let request = http::Request::post(path).header(header.0, header.1);
     let dispatch = Dispatch::new(front, Endpoints::Everything);
@@ -47,7 +47,7 @@ async fn auth(front: &Front, token: &str, path: &str, body: Value) -> String {
     response["token"].as_str().unwrap_or_default().to_owned()
 }
 
-/// With the users `root` and `other`, who both have the role `root`.
+/// Starts a front with authentication enabled and the users `root` and `other`, who both have the role `root`.
 async fn enabled() -> (Front, tempfile::TempDir) {
     let mut options = Options::default();
     options.auth.bcrypt_cost = 4;
@@ -67,7 +67,7 @@ async fn enabled() -> (Front, tempfile::TempDir) {
 }
 
 #[tokio::test]
-async fn every_method_needs_a_user() {
+async fn every_method_requires_an_authenticated_user() {
     let (front, _dir) = enabled().await;
     for method in METHODS.iter() {
         // As much as passes validation: a first field that is a key, or a message with one.
@@ -86,7 +86,7 @@ async fn every_method_needs_a_user() {
 }
 
 #[tokio::test]
-async fn a_revocation_fences_what_is_under_way() {
+async fn revoking_a_role_rejects_a_request_in_flight() {
     let (front, _dir) = enabled().await;
     let token = auth(&front, "", "authenticate", json!({"name": "other"})).await;
     let credentials = Credentials::Token(HeaderValue::from_str(&token).unwrap());

@@ -1,8 +1,8 @@
-//! The client's half of a connection, with `:authority` made acceptable to HTTP/2 as our library reads it.
+//! Rewrites `:authority` in the incoming half of a connection, so that the HTTP/2 library accepts it.
 //!
-//! Go's etcd client with an endpoint `http://HOST:PORT` sends that whole URL as `:authority`, which etcd takes and our
-//! library refuses as a protocol error. Here such a value is replaced in the header block before the library sees it; nothing
-//! of the API looks at it. A shorter value leaves the decoder's table with at least the entries that the client counts on.
+//! Go's etcd client with an endpoint `http://HOST:PORT` sends that whole URL as `:authority`, which etcd accepts and the library rejects as
+//! a protocol error. Such a value is replaced in the header block before the library sees it; no part of the API reads it. A shorter value
+//! leaves the decoder's table with at least the entries that the client relies on.
 
 use std::future::poll_fn;
 use std::io;
@@ -11,34 +11,34 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// How every HTTP/2 connection begins.
+/// The preface with which every HTTP/2 connection begins.
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER: usize = 9;
-/// A larger frame is refused by the library, which is configured with no other limit.
+/// The maximum frame size. The HTTP/2 library is configured with no other limit, and rejects larger frames.
 const MAX_FRAME: usize = 16 * 1024;
 const HEADERS: u8 = 1;
 const END_HEADERS: u8 = 0x4;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
-/// What replaces a URL.
+/// The `:authority` value that replaces a URL.
 const REPLACEMENT: &[u8] = b"etcd";
 /// Bytes read from the network at a time.
 const READ: usize = 16 * 1024;
 
-/// Where in the stream of frames we are.
+/// The rewriter's position in the stream of HTTP/2 frames.
 enum State {
-    /// So many bytes of the preface were seen.
+    /// Inside the connection preface, of which this many bytes have been seen.
     Preface(usize),
-    /// So many bytes pass as they are, then a frame begins.
+    /// This many bytes pass through unchanged before the next frame begins.
     Pass(usize),
-    /// No HTTP/2: everything passes.
+    /// The connection is not HTTP/2, so all bytes pass through unchanged.
     Plain,
 }
 
-/// Finds and rewrites the values. Pure: bytes in, bytes out.
+/// Finds and rewrites `:authority` values in a stream of bytes. It does no I/O.
 struct Rewriter {
     state: State,
-    /// The beginning of a frame that is not whole yet.
+    /// The buffered beginning of an incomplete frame.
     partial: Vec<u8>,
 }
 
@@ -50,7 +50,7 @@ impl Rewriter {
         }
     }
 
-    /// Takes what was read; puts what the library may see into `out`.
+    /// Processes bytes that were read from the connection, and appends the bytes for the HTTP/2 library to `out`.
     fn feed(&mut self, mut input: &[u8], out: &mut Vec<u8>) {
         while !input.is_empty() {
             match self.state {
@@ -82,7 +82,7 @@ impl Rewriter {
         }
     }
 
-    /// Takes the beginning of a frame, and the whole of one with headers.
+    /// Consumes the header of a frame, or the whole frame if it is a HEADERS frame. Returns the rest of `input`.
     fn frame<'a>(&mut self, input: &'a [u8], out: &mut Vec<u8>) -> &'a [u8] {
         let missing = self.wanted() - self.partial.len();
         let (head, rest) = input.split_at(missing.min(input.len()));
@@ -113,7 +113,8 @@ impl Rewriter {
         usize::from(bytes[0]) << 16 | usize::from(bytes[1]) << 8 | usize::from(bytes[2])
     }
 
-    /// Headers over several frames pass as they are: ours are never so long.
+    /// Returns whether the frame is a HEADERS frame with a complete header block. Blocks that span several frames pass through unchanged,
+    /// because this API's headers are never that long.
     fn is_headers(&self) -> bool {
         self.partial[3] == HEADERS
             && self.partial[4] & END_HEADERS != 0
@@ -121,7 +122,7 @@ impl Rewriter {
     }
 }
 
-/// Replaces the value in a whole frame of headers, if it is a URL.
+/// Replaces the `:authority` value in a complete HEADERS frame, if the value is a URL.
 fn rewrite(frame: &mut Vec<u8>) {
     let flags = frame[4];
     let mut start = FRAME_HEADER;
@@ -151,7 +152,7 @@ fn rewrite(frame: &mut Vec<u8>) {
 
 /// The position, in a block of headers (HPACK, RFC 7541), of a literal `:authority` value that is a URL.
 fn find_url(block: &[u8]) -> Option<(usize, usize)> {
-    /// `:authority` in the static table.
+    /// The index of `:authority` in HPACK's static table.
     const AUTHORITY: usize = 1;
     let mut at = 0;
     while at < block.len() {
@@ -207,7 +208,7 @@ fn string<'a>(block: &'a [u8], at: &mut usize) -> Option<(bool, &'a [u8])> {
 /// Whether a value begins with `http://` or `https://`, or with the `#initially=[` of newer clients.
 fn is_url(huffman: bool, value: &[u8]) -> bool {
     const PLAIN: [&[u8]; 3] = [b"http://", b"https://", b"#"];
-    /// The same in HPACK's Huffman code: the bits, left-aligned, and how many they are.
+    /// The three URL prefixes in HPACK's Huffman code: the bits, left-aligned, and their number.
     const CODED: [(u64, u32); 3] = [
         (0x9d29_aee3_0c00_0000, 41),
         (0x9d29_ad17_1860_0000, 46),
@@ -245,7 +246,7 @@ impl<S> Rewritten<S> {
 }
 
 impl<S: AsyncRead + Unpin> Rewritten<S> {
-    /// Whether the client speaks HTTP/2, by its first bytes; they are kept.
+    /// Returns whether the client speaks HTTP/2, based on its first bytes, which stay buffered.
     pub async fn speaks_http2(&mut self) -> io::Result<bool> {
         while let State::Preface(seen) = self.mender.state
             && seen < PREFACE.len()
@@ -257,7 +258,8 @@ impl<S: AsyncRead + Unpin> Rewritten<S> {
         Ok(!matches!(self.mender.state, State::Plain))
     }
 
-    /// Reads on behind what is ready; 0 at the end.
+    /// Reads more bytes from the connection into the buffer of rewritten bytes. Returns the number of bytes read, which is 0 at the end of
+    /// the stream.
     fn poll_more(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let mut space = [std::mem::MaybeUninit::uninit(); READ];
         let mut read = ReadBuf::uninit(&mut space);
@@ -318,7 +320,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Rewritten<S> {
     }
 }
 
-/// What comes out of arbitrary bytes that arrive in pieces of `size`.
+/// Returns the rewriter's output for arbitrary bytes that arrive in chunks of `size`.
 pub(crate) fn rewrite_untrusted(data: &[u8], size: usize) -> Vec<u8> {
     let (mut mender, mut out) = (Rewriter::new(), Vec::new());
     for piece in data.chunks(size) {
@@ -368,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_are_replaced_and_nothing_else() {
+    fn only_authority_values_that_are_urls_are_replaced() {
         // "http://127.0.0.1:2379" in Huffman's code, as Go's client sends it.
         let coded = b"\x9d\x29\xae\xe3\x0c\x22\xb2\xe0\x5c\x81\x70\x2e\x05\x70\x2a\xef\xff";
         let expect = headers(false, b"etcd");
@@ -386,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn http_1_passes() {
+    fn http_1_passes_through_unchanged() {
         let (mut mender, mut out) = (Rewriter::new(), Vec::new());
         let request = b"POST /v3/kv/range HTTP/1.1\r\n\r\n";
         request
@@ -396,9 +398,9 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever comes in, nothing panics, and the pieces in which it comes make no difference.
+        /// No input causes a panic, and the output does not depend on how the input is split into chunks.
         #[test]
-        fn any_bytes(payload in proptest::collection::vec(any::<u8>(), 0..80), flags: u8, size in 1usize..40) {
+        fn arbitrary_bytes_never_panic_and_chunking_does_not_change_the_output(payload in proptest::collection::vec(any::<u8>(), 0..80), flags: u8, size in 1usize..40) {
             let frames = [frame(HEADERS, flags | END_HEADERS, &payload), frame(0, 0, &payload)];
             prop_assert_eq!(rewritten(&frames, size), rewritten(&frames, 4096));
         }

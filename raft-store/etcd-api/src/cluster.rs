@@ -25,7 +25,7 @@ fn members(members: Vec<store::Member>) -> Vec<pb::Member> {
 }
 
 impl Front {
-    /// As in etcd, membership responses carry no revision.
+    /// Returns the header for a membership response, which carries no revision, as in etcd.
     fn members_header(&self) -> Option<pb::ResponseHeader> {
         self.header(0)
     }

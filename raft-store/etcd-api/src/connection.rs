@@ -1,7 +1,7 @@
-//! One client's HTTP/2 connection.
+//! Serves one client's HTTP/2 connection.
 //!
-//! The calls that are made most run inside the connection's own task: all requests that arrived together are taken in,
-//! then handled, then all responses leave in one write. Everything else goes to the ordinary services in tasks of its own.
+//! The most frequent calls run inside the connection's own task: all requests that arrived together are read, then handled, and then all
+//! responses are sent in one write. All other calls go to the ordinary services, in tasks of their own.
 
 use std::future::poll_fn;
 use std::io;
@@ -32,14 +32,15 @@ const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
 const MAX_HEADER_BYTES: u32 = 64 * 1024;
 /// Bytes of one stream's responses that may wait for the client to read.
 const SEND_BUFFER_BYTES: usize = 1024 * 1024;
-/// Bytes of responses that leave in one write.
+/// The maximum number of response bytes that are batched into one write.
 const CORK_BYTES: usize = 256 * 1024;
-/// Rounds after which a busy connection lets others run.
+/// The number of loop iterations after which a busy connection yields to other tasks.
 const ROUNDS_PER_YIELD: u32 = 16;
 
-/// Serves a connection that speaks HTTP/2 until it ends or, once the front is shut down, its last call has.
+/// Serves an HTTP/2 connection until it closes or, once the front is shut down, until its last call has finished.
 ///
 /// # Errors
+///
 /// The connection broke.
 pub(crate) async fn serve<IO>(
     io: IO,
@@ -110,7 +111,7 @@ where
     .await
 }
 
-/// Hands on the requests that have arrived; whether there were any, none if the connection has ended.
+/// Passes the requests that have arrived to `take`. Returns whether there were any, or `None` if the connection has closed.
 fn poll_requests<IO>(
     cx: &mut Context<'_>,
     connection: &mut Connection<IO, Bytes>,

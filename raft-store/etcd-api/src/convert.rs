@@ -1,4 +1,4 @@
-//! etcd's messages to the store's requests, and back.
+//! Converts between etcd's messages and the store's requests and responses.
 
 use bytes::Bytes;
 use raft_store::{self as store, KeyRange};
@@ -20,8 +20,11 @@ pub(crate) fn key_value(kv: store::KeyValue) -> mvccpb::KeyValue {
     }
 }
 
+/// Converts etcd's range request to the store's.
+///
 /// # Errors
-/// An empty key, or a sort option that etcd does not know.
+///
+/// The key is empty, or a sort option is unknown to etcd.
 pub(crate) fn range_request(request: pb::RangeRequest) -> Result<store::RangeRequest, Status> {
     let unknown = |_| status(store::Error::InvalidSortOption);
     let order = pb::range_request::SortOrder::try_from(request.sort_order).map_err(unknown)?;
@@ -81,8 +84,11 @@ pub(crate) fn delete_request(
     })
 }
 
+/// Converts etcd's transaction request to the store's.
+///
 /// # Errors
-/// As the operations in it.
+///
+/// One of its operations is invalid.
 pub(crate) fn txn_request(request: pb::TxnRequest) -> Result<store::TxnRequest, Status> {
     let operations =
         |ops: Vec<pb::RequestOp>| ops.into_iter().map(operation).collect::<Result<_, _>>();
@@ -184,7 +190,7 @@ impl Front {
     }
 }
 
-/// As in etcd, the header of a response within a transaction carries only the revision.
+/// Returns the header of a response within a transaction, which carries only the revision, as in etcd.
 fn part_header(revision: i64) -> Option<pb::ResponseHeader> {
     Some(pb::ResponseHeader {
         revision,
@@ -216,7 +222,7 @@ fn delete_part(reply: store::DeleteRangeResponse) -> pb::DeleteRangeResponse {
     }
 }
 
-/// A nested transaction's header is empty.
+/// Converts the response of a nested transaction, whose header is empty.
 fn txn_part(reply: store::TxnResponse) -> pb::TxnResponse {
     use pb::response_op::Response;
     let response = |op: store::ResponseOp| pb::ResponseOp {

@@ -1,5 +1,5 @@
-//! Where a request goes: to a gRPC service by its path, or to HTTP. What holds for every gRPC call is done here: counting it,
-//! refusing it without a leader if it asks for one, and gRPC for Go's words for what no service sees.
+//! Routes a request to a gRPC service by its path, or to the HTTP handlers. It also does what all gRPC calls have in common: it counts the
+//! call, rejects it if it requires a leader and there is none, and returns grpc-go's error messages for requests that reach no service.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc/interceptor.go`.
 
@@ -153,7 +153,7 @@ impl Dispatch {
     }
 }
 
-/// A message above the limit is refused in the words of gRPC for Go.
+/// Replaces the error text for a message above the size limit with the text that grpc-go uses.
 fn reword_too_large(headers: &mut HeaderMap) {
     const OURS: &str = "Error, decoded message length too large: found ";
     let code = headers.get("grpc-status");
@@ -178,7 +178,7 @@ fn reword_too_large(headers: &mut HeaderMap) {
     let _ = Status::resource_exhausted(text).add_header(headers);
 }
 
-/// A request's body, counted.
+/// A request body whose bytes are counted in the metrics.
 struct Received<B> {
     body: B,
     metrics: Metrics,
@@ -210,7 +210,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Received<B> {
     }
 }
 
-/// A call in progress, to be counted once by how it ends.
+/// A call in progress, which the metrics count once, by the status code that it ends with.
 pub(crate) struct Call {
     method: usize,
     metrics: Metrics,
@@ -247,13 +247,13 @@ impl Drop for Call {
     }
 }
 
-/// A response's body whose end is counted.
+/// A response body that records the call's outcome in the metrics when it ends.
 pub(crate) struct Counted {
     body: GrpcBody,
     call: Call,
 }
 
-/// The body of whatever was answered.
+/// The body of any response: a gRPC response, a rejected gRPC call, or an HTTP response.
 pub(crate) enum Outgoing {
     Grpc(Counted),
     Refused(GrpcBody),

@@ -1,4 +1,4 @@
-//! The Election service (v3election): the oldest key under an election's name leads, its value is what it proclaims.
+//! The Election service (v3election): the oldest key under an election's name is the leader, and its value is the proclaimed value.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3election`.
 
@@ -18,7 +18,7 @@ use crate::convert::key_value;
 use crate::front::Front;
 use crate::queue::{LeaveOnDrop, created_at, prefix_of, status, without_code};
 
-/// Leaders that wait for an observer to read.
+/// The number of leader responses that are buffered for an observer.
 const OBSERVED: usize = 16;
 
 fn no_leader_key() -> Status {
@@ -30,7 +30,7 @@ fn not_leader() -> Status {
 }
 
 impl Front {
-    /// Writes as the leader of that key; None if it leads no more.
+    /// Executes `write` only if the key `leader` still holds the leadership. Returns whether it did, and the store's revision.
     async fn as_leader(
         &self,
         leader: &pb::LeaderKey,
@@ -58,7 +58,7 @@ impl Front {
         }
     }
 
-    /// Sends an observer each leader and what it proclaims, until the observer disconnects.
+    /// Sends each leader and its proclaimed values to an observer, until the observer disconnects.
     async fn observe_into(
         &self,
         name: &[u8],

@@ -5,7 +5,7 @@
 use raft_store::{Code, Error};
 use tonic::Status;
 
-/// The status that a client gets.
+/// Converts a store error to the gRPC status that the client receives.
 pub(crate) fn status(error: Error) -> Status {
     if error == Error::NotEnoughStarted {
         // etcd loses this one's code on the way.

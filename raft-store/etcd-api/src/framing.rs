@@ -3,17 +3,17 @@
 use bytes::{Bytes, BytesMut};
 use tonic::{Code, Status};
 
-/// gRPC's frame: a byte that says whether the message is compressed, four for its length.
+/// The length of a gRPC frame header: one byte for the compression flag, and four for the message's length.
 pub(crate) const FRAME_HEADER: usize = 5;
 
-/// A message of which some has arrived.
+/// A partly received gRPC message.
 pub(crate) struct Framing {
     whole: Bytes,
     limit: usize,
 }
 
 impl Framing {
-    /// Of a message that may have up to `limit` bytes.
+    /// Creates a decoder for a message of at most `limit` bytes.
     pub fn new(limit: usize) -> Self {
         Self {
             whole: Bytes::new(),
@@ -21,10 +21,11 @@ impl Framing {
         }
     }
 
-    /// Takes the next piece.
+    /// Appends the next chunk of the body.
     ///
     /// # Errors
-    /// The message is too large, or says that it will be.
+    ///
+    /// The message, or the length that its header declares, is too large.
     pub fn take(&mut self, data: Bytes) -> Result<(), Status> {
         self.whole = joined(std::mem::take(&mut self.whole), data);
         let limit = self.limit;
@@ -37,10 +38,11 @@ impl Framing {
         Ok(())
     }
 
-    /// The message, once the body has ended.
+    /// Returns the message once the body has ended.
     ///
     /// # Errors
-    /// It is compressed, cut short, or not alone.
+    ///
+    /// The message is compressed or truncated, or more data follows it.
     pub fn end(mut self) -> Result<Bytes, Status> {
         let incomplete = || Status::internal("unexpected EOF");
         let len = announced(&self.whole).ok_or_else(incomplete)?;
@@ -79,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_are_joined() {
+    fn chunks_are_joined_into_one_message() {
         let check = |pieces: &[&'static [u8]], expect: Result<&str, &str>| {
             let mut framing = Framing::new(4);
             let mut taken = pieces

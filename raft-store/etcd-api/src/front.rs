@@ -1,4 +1,4 @@
-//! What all services share: the store, who this member is, and the options of the API.
+//! The state that all services share: the store, this member's identity, and the options of the API.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,11 +15,11 @@ use crate::metrics::Metrics;
 
 /// The version reported to clients: that of the etcd release whose behaviour this API matches.
 pub(crate) const ETCD_VERSION: &str = "3.6.8";
-/// What clients are notified of the cluster's and the storage's version.
+/// The cluster version and storage version that are reported to clients.
 pub(crate) const CLUSTER_VERSION: &str = "3.6.0";
 /// Overhead allowed for a request beyond its keys and values, as in etcd.
 const REQUEST_OVERHEAD_BYTES: usize = 512 * 1024;
-/// Streams without a leader go on for so many election timeouts, as in etcd.
+/// The number of election timeouts for which streams continue without a leader, as in etcd.
 const NO_LEADER_ELECTIONS: u32 = 3;
 
 /// Options of a member's API; the defaults are etcd's.
@@ -29,11 +29,11 @@ pub struct Options {
     pub max_request_bytes: usize,
     /// Most streams that one connection may have open (`--max-concurrent-streams`).
     pub max_concurrent_streams: u32,
-    /// Most watchers on one stream; further ones are refused.
+    /// The maximum number of watchers on one stream. Further watchers are rejected.
     pub max_watchers_per_stream: usize,
-    /// Most watchers of all clients together; further ones are refused.
+    /// The maximum number of watchers of all clients together. Further watchers are rejected.
     pub max_watchers: usize,
-    /// How long a stream that asked for a leader goes on without one is counted in these.
+    /// The election timeout. A stream that requires a leader continues without one for a multiple of this time.
     pub election_timeout: Duration,
     /// Interval between progress notifications to idle watchers (`--watch-progress-notify-interval`).
     pub watch_progress_notify_interval: Duration,
@@ -66,16 +66,16 @@ pub struct Front {
     pub(crate) options: Arc<Options>,
     pub(crate) metrics: Metrics,
     pub(crate) auth: Arc<AuthCache>,
-    /// Those of the call that this copy serves.
+    /// The credentials of the call that this clone serves.
     pub(crate) credentials: Option<Credentials>,
     /// Permits for watchers.
     pub(crate) watchers: Arc<Semaphore>,
-    /// Ends the streams that would go on forever.
+    /// Ends the streams that would otherwise never end.
     pub(crate) shutdown: CancellationToken,
 }
 
 impl Front {
-    /// `shutdown` ends every stream and listener of this front.
+    /// Creates the API for `store`. Cancelling `shutdown` ends every stream and listener of this front.
     pub fn new(store: Store, options: Options, shutdown: CancellationToken) -> Self {
         let status = store.status();
         Self {
@@ -91,7 +91,7 @@ impl Front {
         }
     }
 
-    /// A copy that serves one call.
+    /// Returns a clone that serves one call with the given credentials.
     pub(crate) fn for_caller(&self, credentials: Option<Credentials>) -> Self {
         Self {
             credentials,
@@ -99,7 +99,7 @@ impl Front {
         }
     }
 
-    /// Largest message that a client may send, and largest part of a watch's response that may be split; bytes.
+    /// Returns the maximum size in bytes of a client's message, which is also the maximum size of a fragment of a watch response.
     pub(crate) fn max_message_bytes(&self) -> usize {
         self.options.max_request_bytes + REQUEST_OVERHEAD_BYTES
     }
@@ -120,7 +120,7 @@ impl Front {
         self.header(self.store.revision())
     }
 
-    /// Returns once this front is shut down, with what its streams end with.
+    /// Completes once this front is shut down, and returns the status with which its streams end.
     pub(crate) fn stopped(&self) -> impl Future<Output = Status> + Send + 'static + use<> {
         let shutdown = self.shutdown.clone().cancelled_owned();
         async move {
@@ -129,7 +129,7 @@ impl Front {
         }
     }
 
-    /// Returns once there was no leader for so long that streams which asked for one must end.
+    /// Completes once there has been no leader for so long that the streams that require a leader must end.
     pub(crate) async fn leader_lost(&self) -> Status {
         let limit = self.options.election_timeout * NO_LEADER_ELECTIONS;
         let mut leadership = self.store.leadership();
@@ -158,7 +158,7 @@ pub(crate) fn no_leader() -> Status {
     Status::unavailable("etcdserver: no leader")
 }
 
-/// Whether the client wants no response without a leader (`WithRequireLeader` of etcd's clients).
+/// Returns whether the client requires the cluster to have a leader (`WithRequireLeader` in etcd's clients).
 pub(crate) fn requires_leader(headers: &http::HeaderMap) -> bool {
     headers
         .get("hasleader")

@@ -1,5 +1,5 @@
-//! Every decoder that faces clients, fed with arbitrary bytes: none may panic, loop or ask for memory beyond its input. One row
-//! per decoder; a short run of each is a test, `examples/fuzz_requests.rs` makes long ones.
+//! Fuzz targets for every decoder that faces clients: on arbitrary bytes, none may panic, loop or allocate memory beyond the size of its
+//! input. There is one target per decoder. A test runs each briefly, and `examples/fuzz_requests.rs` does long runs.
 
 mod requests;
 
@@ -12,9 +12,9 @@ use crate::authority::{PREFACE, rewrite_untrusted};
 use crate::convert;
 use crate::framing::Framing;
 
-/// Operations of a transaction, as by default.
+/// The maximum number of operations in a transaction, equal to the default.
 const MAX_OPS: usize = 128;
-/// Bytes of a message; small, so that inputs are too large, too.
+/// The maximum message size in bytes. It is small, so that some inputs exceed it.
 const MAX_MESSAGE: usize = 200;
 
 const TARGETS: &[Target] = &[
@@ -32,7 +32,7 @@ pub fn targets() -> Vec<&'static Target> {
     tables.into_iter().flatten().collect()
 }
 
-/// A byte that says in how large pieces the rest arrives.
+/// Fuzzes the gRPC framing. The first byte of `data` is the size of the chunks in which the rest arrives.
 fn framing(data: &[u8]) -> bool {
     let Some((size, body)) = data.split_first() else {
         return false;
@@ -58,7 +58,7 @@ fn frames() -> Vec<Vec<u8>> {
     vec![frame(3, b"message"), frame(255, b""), frame(1, &[7; 150])]
 }
 
-/// However the bytes are cut, the same comes out.
+/// Fuzzes the `:authority` rewriter, and asserts that its output does not depend on how the input is split into chunks.
 fn authority(data: &[u8]) -> bool {
     let connection = [PREFACE, data].concat();
     let whole = rewrite_untrusted(&connection, connection.len());
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn every_method_has_a_row() {
+    fn every_method_has_a_fuzz_target() {
         for method in crate::methods::METHODS {
             let name = format!("{}/{}", method.service, method.name);
             let mut rows = requests::PROTOBUF.iter();

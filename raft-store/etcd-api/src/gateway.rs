@@ -30,14 +30,14 @@ use crate::auth::Credentials;
 use crate::front::{Front, no_leader, not_for_learners};
 use crate::health::{json, text};
 
-/// A method with one request and one response.
+/// Builds the gateway handler of a method with one request and one response.
 macro_rules! unary {
     ($service:ident::$method:ident) => {
         unary(async |front: Front, request| $service::$method(&front, request).await)
     };
 }
 
-/// A method with one request and a stream of responses.
+/// Builds the gateway handler of a method with one request and a stream of responses.
 macro_rules! responses {
     ($service:ident::$method:ident) => {
         streaming(async |front: Front, mut requests: Vec<_>| {
@@ -131,7 +131,7 @@ fn auth() -> Router<Front> {
         .route("/auth/role/revoke", unary!(Auth::role_revoke_permission))
 }
 
-/// Refuses what a learner does not serve, and what wants a leader while there is none.
+/// Rejects the requests that a learner does not serve, and the requests that require a leader while there is none.
 pub(crate) async fn refuse_unserved(
     State(front): State<Front>,
     request: axum::extract::Request,
@@ -219,7 +219,7 @@ fn texts<Q: DeserializeOwned>(body: &[u8]) -> impl Iterator<Item = serde_json::R
     })
 }
 
-/// All JSON texts of a body; none in an empty one.
+/// Parses all JSON texts in a request body. An empty body has none.
 pub(crate) fn parse<Q: DeserializeOwned>(body: Received) -> Result<Vec<Q>, Status> {
     let body = body.map_err(|error| Status::invalid_argument(error.to_string()))?;
     texts(&body)
@@ -227,8 +227,8 @@ pub(crate) fn parse<Q: DeserializeOwned>(body: Received) -> Result<Vec<Q>, Statu
         .map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-/// The same of a stream: as in front of etcd, a request that cannot be read ends what is asked, and is an error of an unknown
-/// kind only if it is the first.
+/// Parses the JSON texts in the body of a streaming request. As in etcd's gateway, a malformed request ends the stream of requests, and
+/// causes an `Unknown` error only if it is the first.
 fn parse_stream<Q: DeserializeOwned>(body: Received) -> Result<Vec<Q>, Status> {
     let body = body.map_err(|error| Status::invalid_argument(error.to_string()))?;
     let mut requests = Vec::new();
@@ -242,7 +242,7 @@ fn parse_stream<Q: DeserializeOwned>(body: Received) -> Result<Vec<Q>, Status> {
     Ok(requests)
 }
 
-/// A field that is null is a field that is not there.
+/// Removes the null fields from `value`, because a null field is equivalent to an absent one.
 fn drop_nulls(value: &mut Value) {
     match value {
         Value::Object(fields) => {
@@ -285,7 +285,7 @@ fn refuse(status: &Status) -> Response<Body> {
     json(http_status(status.code()), body.to_string())
 }
 
-/// As grpc-gateway maps gRPC's codes.
+/// Maps a gRPC code to an HTTP status, as grpc-gateway does.
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,

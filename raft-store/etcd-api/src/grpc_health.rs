@@ -38,7 +38,7 @@ impl Health for Front {
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
 
-    /// The status now; it lasts until the server stops, which ends the stream.
+    /// Streams the current health status, which does not change until the server stops and ends the stream.
     async fn watch(
         &self,
         request: Request<HealthCheckRequest>,

@@ -16,7 +16,7 @@ use crate::front::{CLUSTER_VERSION, ETCD_VERSION, Front};
 use crate::serve::Endpoints;
 use crate::{gateway, metrics_page};
 
-/// All paths of a listener.
+/// Returns the HTTP routes of a listener.
 pub(crate) fn routes(front: &Front, offer: Endpoints) -> Router {
     let mut routes = Router::new()
         .route("/health", get(health).fallback(only_get))
@@ -92,7 +92,7 @@ async fn metrics(State(front): State<Front>) -> Response<Body> {
     )
 }
 
-/// The values of one name in the query.
+/// Returns the values of the query parameter `name`.
 fn values<'a>(uri: &'a Uri, name: &'a str) -> impl Iterator<Item = &'a str> {
     let pairs = uri.query().unwrap_or_default().split('&');
     pairs.filter_map(move |pair| {
@@ -101,7 +101,7 @@ fn values<'a>(uri: &'a Uri, name: &'a str) -> impl Iterator<Item = &'a str> {
     })
 }
 
-/// Whether a read goes through; linearizable ones need a leader and a quorum.
+/// Reads one key to check that reads succeed. A linearizable read needs a leader and a quorum.
 async fn read(front: &Front, serializable: bool) -> Result<(), raft_store::Error> {
     let request = RangeRequest {
         range: KeyRange::single(&b"\0"[..]),
@@ -129,7 +129,7 @@ async fn health(State(front): State<Front>, uri: Uri) -> Response<Body> {
     }
 }
 
-/// What is wrong, in etcd's words.
+/// Returns the reason why the member is unhealthy, in etcd's words, or `None` if it is healthy.
 async fn unhealthy(front: &Front, serializable: bool, excluded: &HashSet<&str>) -> Option<String> {
     let mut alarms = front.alarms().into_iter();
     if let Some(alarm) = alarms.find(|alarm| !excluded.contains(alarm)) {
@@ -171,7 +171,7 @@ async fn check(front: &Front, name: &str) -> Result<(), CheckError> {
     }
 }
 
-/// `/livez`, `/readyz`, and each of their checks alone; `?verbose`, `?exclude=NAME`.
+/// Serves `/livez`, `/readyz`, and each of their checks alone, with the parameters `?verbose` and `?exclude=NAME`.
 async fn probe(State(front): State<Front>, uri: Uri) -> Response<Body> {
     let mut path = uri.path().trim_start_matches('/').split('/');
     let all = if path.next() == Some("livez") {

@@ -8,15 +8,15 @@ use std::time::Duration;
 use h2::{Ping, PingPong};
 use tokio::time::{Instant, Sleep, sleep};
 
-/// Connections are asked for a heartbeat this often, as in etcd.
+/// The interval between keepalive pings, as in etcd.
 const INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);
-/// What does not respond within this time is gone.
+/// How long a client may take to answer a ping before its connection is closed.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The pings of one connection.
 pub(crate) struct Keepalive {
     pings: PingPong,
-    /// When the next one is due, or, if one is in progress, when its response is overdue.
+    /// The timer for the next ping or, while a ping is outstanding, for the deadline of its response.
     due: Pin<Box<Sleep>>,
     asked: bool,
 }
@@ -30,9 +30,10 @@ impl Keepalive {
         }
     }
 
-    /// Sends what is due.
+    /// Sends a ping if one is due.
     ///
     /// # Errors
+    ///
     /// The client is gone.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if self.asked

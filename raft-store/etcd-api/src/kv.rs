@@ -10,7 +10,7 @@ use xebec_proto::etcdserverpb::kv_server::Kv;
 use crate::convert::{delete_request, put_request, range_request, txn_request};
 use crate::front::{Front, not_for_learners};
 
-/// The store's calls, as the caller.
+/// The store's calls, authorized as the caller.
 impl Front {
     pub(crate) async fn read_keys(
         &self,
@@ -54,7 +54,7 @@ impl Front {
 }
 
 impl Front {
-    /// A learner reads only its own state.
+    /// Rejects a linearizable range request on a learner, which serves only reads of its local state.
     pub(crate) fn check_learner(&self, request: &pb::RangeRequest) -> Result<(), Status> {
         if !request.serializable && self.store.is_learner() {
             Err(not_for_learners())
@@ -88,7 +88,7 @@ impl Front {
         Ok(self.delete_response(response?))
     }
 
-    /// The response, with the permit that it holds until it is sent.
+    /// Executes a transaction, and returns the response with the permit that it holds until it is sent.
     pub(crate) async fn handle_txn(
         &self,
         request: pb::TxnRequest,

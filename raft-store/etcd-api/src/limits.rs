@@ -1,16 +1,16 @@
 //! The bounds of the API that are not etcd's flags, in one place; those of the store are in `raft_store::limits`.
 
-/// Streams that a connection may have open at a time (etcd's `--max-concurrent-streams` has no limit): clients wait before
-/// they open further ones.
+/// The maximum number of concurrent streams on a connection (etcd's `--max-concurrent-streams` has no limit). Clients wait before they open
+/// further streams.
 pub const MAX_STREAMS: u32 = 16_384;
-/// Read responses that one connection's client may leave unread; further reads on it wait.
+/// The number of responses to reads that one connection's client may leave unread. Further reads on the connection wait.
 pub const UNREAD_RESPONSES: usize = 256;
 /// Responses up to this size are not counted as unread, bytes.
 pub const SMALL_RESPONSE_BYTES: usize = 4 * 1024;
-/// How long a client may leave a response unread of which it has asked for more.
+/// How long a client may leave a response, or a chunk of a long response, unread before sending is aborted.
 pub const UNREAD_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
-/// Most watchers on one stream; further ones are refused.
+/// The maximum number of watchers on one stream. Further watchers are rejected.
 pub const MAX_WATCHERS_PER_STREAM: usize = 100_000;
-/// Most watchers of all clients of a member together; each takes a few kilobytes. Further ones are refused.
+/// The maximum number of watchers of all clients of a member together. Each takes a few kilobytes. Further watchers are rejected.
 pub const MAX_WATCHERS: usize = 300_000;

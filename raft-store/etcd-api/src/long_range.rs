@@ -1,5 +1,5 @@
-//! The response to a long range: its length is known before its first byte is sent, and it is read again while it is sent. So it
-//! takes little memory, however long it is, and however slowly its client reads.
+//! Streams the response to a long range request. The range is read once to compute the response's length, and again while it is sent. So it
+//! takes little memory, however long it is and however slowly its client reads.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -15,23 +15,24 @@ use crate::error::status;
 use crate::framing::FRAME_HEADER;
 use crate::unary::too_large;
 
-/// The keys' number in `RangeResponse`.
+/// The protobuf field number of `kvs` in `RangeResponse`.
 const KVS: u32 = 2;
-/// A response up to this size is read once, bytes.
+/// The size in bytes up to which a response is read only once.
 const READ_ONCE_BYTES: usize = 1024 * 1024;
-/// Pieces that wait for the client to read.
+/// The number of response chunks that are buffered ahead of the client.
 const PIECES_AHEAD: usize = 1;
 
-/// A response of so many bytes, in pieces. Fewer come if reading fails.
+/// A response of known length, delivered in chunks. The chunks end early if reading fails.
 pub(crate) struct Pieces {
     pub bytes: usize,
     pub pieces: mpsc::Receiver<Bytes>,
 }
 
-/// Measures the response, and begins to read it.
+/// Computes the length of the range's response, and starts reading it.
 ///
 /// # Errors
-/// It cannot be read, or is longer than a message can be.
+///
+/// The range cannot be read, or the response exceeds the maximum length of a message.
 pub(crate) async fn respond(
     range: LongRange,
     header: Option<pb::ResponseHeader>,
@@ -84,7 +85,8 @@ pub(crate) async fn respond(
     })
 }
 
-/// Ends early if the client has gone or reading fails: the end is then missing, and the client gets an error.
+/// Sends the chunks of a range response to `pieces`. It stops early if the client has disconnected or reading fails; the response is then
+/// truncated, and the client gets an error.
 async fn send(
     range: LongRange,
     first: Bytes,
@@ -120,13 +122,13 @@ async fn send(
     pieces.send(last).await.ok()
 }
 
-/// Bytes of keys in a `RangeResponse`.
+/// Returns the encoded size of `kvs` in a `RangeResponse`, in bytes.
 fn encoded_len(kvs: &[mvccpb::KeyValue]) -> usize {
     let field = |len: usize| key_len(KVS) + encoded_len_varint(len as u64) + len;
     kvs.iter().map(|kv| field(kv.encoded_len())).sum()
 }
 
-/// Keys as they stand in a `RangeResponse`.
+/// Encodes `kvs` as they appear in a `RangeResponse`.
 fn encode(kvs: &[mvccpb::KeyValue]) -> Bytes {
     let mut out = BytesMut::with_capacity(encoded_len(kvs));
     for kv in kvs {

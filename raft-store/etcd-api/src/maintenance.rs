@@ -17,7 +17,7 @@ use crate::until::until;
 
 /// Largest part of a snapshot's stream, as in etcd.
 const SNAPSHOT_PART_BYTES: usize = 32 * 1024;
-/// The SHA-256 that ends it.
+/// The length of the SHA-256 checksum at the end of a snapshot.
 const CHECKSUM_BYTES: u64 = 32;
 
 #[tonic::async_trait]
@@ -201,7 +201,7 @@ impl Maintenance for Front {
     }
 }
 
-/// Why there is no downgrade to this version: it is none, or not one whose data format this store can write.
+/// Returns the error message for a downgrade to `version`: either the version is malformed, or this store cannot write its data format.
 fn downgrade_fault(version: &str) -> &'static str {
     let mut parts = version.splitn(3, '.');
     let is_number = |part: Option<&str>| part.is_some_and(|part| part.parse::<u32>().is_ok());
@@ -227,7 +227,7 @@ fn alarm_name(kind: store::AlarmKind) -> &'static str {
     }
 }
 
-/// The parts of a snapshot of so many bytes, and an error if they are not all.
+/// Passes on the parts of a snapshot, and ends with an error if they add up to fewer than `size` bytes.
 pub(crate) fn complete(
     parts: impl Stream<Item = Result<pb::SnapshotResponse, Status>> + Send + 'static,
     size: u64,
@@ -250,7 +250,7 @@ pub(crate) fn complete(
     })
 }
 
-/// A block cut into parts of etcd's size.
+/// Splits a snapshot block into parts of the size that etcd uses.
 fn parts(block: Result<Bytes, store::Error>) -> Vec<Result<Bytes, store::Error>> {
     match block {
         Ok(block) => (0..block.len())

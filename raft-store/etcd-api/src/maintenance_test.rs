@@ -1,4 +1,4 @@
-//! Snapshots that end too early, and what a member says of itself.
+//! Tests of truncated snapshots, and of the status that a member reports about itself.
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -31,7 +31,7 @@ async fn snapshot(front: &Front) -> <Front as Maintenance>::SnapshotStream {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_that_a_stop_cuts_off_ends_with_an_error() {
+async fn snapshot_interrupted_by_a_shutdown_ends_with_an_error() {
     let (front, _dir) = front(Options::default()).await;
     fill(&front, 3).await;
     let whole: Vec<_> = snapshot(&front).await.collect().await;
@@ -72,9 +72,10 @@ async fn a_snapshot_that_lacks_bytes_ends_with_an_error() {
     );
 }
 
-/// kube-apiserver reads consistently from its cache where progress requests are answered right: from 3.4.31 and 3.5.13 on.
+/// kube-apiserver serves consistent reads from its cache only with etcd versions that answer progress requests correctly: from 3.4.31 and
+/// 3.5.13 on.
 #[tokio::test]
-async fn the_version_turns_on_consistent_reads_from_cache() {
+async fn reported_version_enables_consistent_reads_from_the_api_server_cache() {
     let (front, _dir) = front(Options::default()).await;
     let request = Request::new(pb::StatusRequest {});
     let status = Maintenance::status(&front, request).await.unwrap();

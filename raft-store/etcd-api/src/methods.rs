@@ -52,7 +52,7 @@ pub(crate) const METHODS: &[Method] = methods! {
     "grpc.health.v1.Health": Check Unary, Watch ServerStream;
 };
 
-/// Whether a learner serves the method (of ranges only the serializable ones), as in etcd.
+/// Returns whether a learner serves the method, as in etcd. Of range requests, it serves only the serializable ones.
 pub(crate) fn is_for_learners(method: usize) -> bool {
     matches!(METHODS[method].name, "Range" | "Status" | "Snapshot")
 }
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths() {
+    fn paths_resolve_to_methods_or_to_grpc_go_error_messages() {
         let name = |path| find(path).map(|at| METHODS[at].name);
         assert_eq!(name("/etcdserverpb.KV/Range"), Ok("Range"));
         assert_eq!(name("/grpc.health.v1.Health/Watch"), Ok("Watch"));

@@ -1,4 +1,4 @@
-//! What this front counts beside the store's own metrics: calls by method and code, bytes, checks of health.
+//! The metrics that the API counts in addition to the store's own: calls by method and code, bytes, and health checks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,7 +34,7 @@ pub(crate) struct Metrics(Arc<Counters>);
 
 struct Counters {
     started: Vec<AtomicU64>,
-    /// By method, then by code.
+    /// The number of finished calls, indexed by method and then by status code.
     handled: Vec<[AtomicU64; CODES.len()]>,
     received_bytes: AtomicU64,
     sent_bytes: AtomicU64,
@@ -45,7 +45,7 @@ struct Counters {
     watchers_refused: AtomicU64,
 }
 
-/// A watch stream while it is open.
+/// A guard that counts a watch stream as open until it is dropped.
 pub(crate) struct OpenStream(Metrics);
 
 impl Drop for OpenStream {
@@ -117,18 +117,18 @@ impl Metrics {
         add(&self.0.sent_bytes, bytes as u64);
     }
 
-    /// A watch stream was opened.
+    /// Counts a watch stream as open until the returned guard is dropped.
     pub fn watch_stream(&self) -> OpenStream {
         add(&self.0.watch_streams, 1);
         OpenStream(self.clone())
     }
 
-    /// Watch streams that are open.
+    /// Returns the number of open watch streams.
     pub fn watch_streams(&self) -> u64 {
         get(&self.0.watch_streams)
     }
 
-    /// There were too many watchers for one more.
+    /// Counts a watcher that was rejected because the limit on watchers was reached.
     pub fn watcher_refused(&self) {
         add(&self.0.watchers_refused, 1);
     }
@@ -179,12 +179,12 @@ impl Metrics {
         ]
     }
 
-    /// Calls begun, by method.
+    /// Returns the number of started calls for each method.
     pub fn calls_started(&self) -> impl Iterator<Item = (usize, u64)> {
         self.0.started.iter().map(get).enumerate()
     }
 
-    /// Calls ended, by method and code, those that occurred.
+    /// Returns the number of finished calls for each combination of method and status code that has occurred.
     pub fn calls_handled(&self) -> impl Iterator<Item = (usize, usize, u64)> {
         self.0
             .handled

@@ -7,7 +7,7 @@ use crate::front::{CLUSTER_VERSION, ETCD_VERSION, Front};
 use crate::methods::METHODS;
 use crate::metrics::CODES;
 
-/// The whole page.
+/// Renders the whole `/metrics` page.
 pub(crate) fn render(front: &Front) -> String {
     let mut page = Page::default();
     front.write_metrics(&mut page);

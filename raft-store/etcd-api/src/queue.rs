@@ -11,17 +11,17 @@ use crate::front::Front;
 /// A waiter's position in the queue.
 pub(crate) struct Ticket {
     pub key: Vec<u8>,
-    /// The create revision of its key: who came earlier has a smaller one.
+    /// The create revision of the waiter's key. Earlier waiters have smaller revisions.
     pub revision: i64,
     /// The store's revision when the ticket was created or found.
     pub header_revision: i64,
-    /// The key as it is, if it was there already.
+    /// The waiter's key and value, if the key already existed.
     pub found: Option<KeyValue>,
     /// Whether no other waiter was ahead at `header_revision`.
     pub is_first: bool,
 }
 
-/// As etcd's own client inside it loses the code of an error, and keeps its words.
+/// Replaces any status code but `Unavailable` with `Unknown` and keeps the message, because etcd's internal client loses the code too.
 pub(crate) fn without_code(status: Status) -> Status {
     match status.code() {
         tonic::Code::Unavailable => status,
@@ -33,11 +33,11 @@ pub(crate) fn status(error: store::Error) -> Status {
     without_code(crate::error::status(error))
 }
 
-/// Seconds that a lease lives which nobody named, as in etcd's clients.
+/// The TTL in seconds of the lease that is granted when a request names none, as in etcd's clients.
 const SESSION_TTL_SECONDS: i64 = 60;
 
 impl Front {
-    /// The lease itself, or a new one where none was named.
+    /// Returns `lease`, or grants a new lease if the request named none.
     pub(crate) async fn session(&self, lease: i64) -> Result<i64, Status> {
         if lease != 0 {
             return Ok(lease);
@@ -95,7 +95,7 @@ impl Front {
         })
     }
 
-    /// The one who came last of those who came before, with the revision of this look.
+    /// Returns the key of the last waiter that was created before `revision`, and the revision of the read.
     async fn before(
         &self,
         prefix: &[u8],
@@ -113,7 +113,7 @@ impl Front {
         Ok((response.kvs.into_iter().next(), response.revision))
     }
 
-    /// Waits until everyone who came before `revision` is gone.
+    /// Waits until the keys of all waiters that were created before `revision` are deleted.
     pub(crate) async fn wait_first(&self, prefix: &[u8], revision: i64) -> Result<(), Status> {
         loop {
             let (Some(previous), seen) = self.before(prefix, revision).await? else {
@@ -133,14 +133,14 @@ impl Front {
         }
     }
 
-    /// The first in line.
+    /// Returns the key of the first waiter in the queue, and the revision of the read.
     pub(crate) async fn first(&self, prefix: &[u8]) -> Result<(Option<KeyValue>, i64), Status> {
         let request = oldest_key(prefix);
         let response = self.read_keys(request).await.map_err(without_code)?;
         Ok((response.kvs.into_iter().next(), response.revision))
     }
 
-    /// Removes a key whatever it is.
+    /// Deletes a waiter's key unconditionally, and returns the store's revision.
     pub(crate) async fn leave(&self, key: impl Into<bytes::Bytes>) -> Result<i64, Status> {
         let request = store::DeleteRangeRequest {
             range: KeyRange::single(key),
@@ -162,7 +162,7 @@ fn oldest_key(prefix: &[u8]) -> store::RangeRequest {
     }
 }
 
-/// That a key lives since this revision; 0 = that it does not exist.
+/// Returns a comparison that holds if `key` was created at `revision`, or does not exist if `revision` is 0.
 pub(crate) fn created_at(key: &[u8], revision: i64) -> Compare {
     Compare {
         range: KeyRange::single(key.to_vec()),
@@ -171,7 +171,7 @@ pub(crate) fn created_at(key: &[u8], revision: i64) -> Compare {
     }
 }
 
-/// As Go prints a number with `%x`.
+/// Formats a number as Go's `%x` does.
 fn hex_of(number: i64) -> String {
     if number < 0 {
         format!("-{:x}", number.unsigned_abs())
@@ -180,12 +180,12 @@ fn hex_of(number: i64) -> String {
     }
 }
 
-/// The prefix under which those wait who use `name`.
+/// Returns the key prefix of the waiters for the lock or election `name`.
 pub(crate) fn prefix_of(name: &[u8]) -> Vec<u8> {
     [name, b"/"].concat()
 }
 
-/// Leaves the line when a caller gives up before its turn.
+/// A guard that removes a waiter from the queue if the caller gives up before its turn.
 pub(crate) struct LeaveOnDrop {
     pub front: Front,
     pub key: Option<Vec<u8>>,

@@ -1,4 +1,4 @@
-//! Every call but the few hot ones: HTTP/2 streams to and from the services, routed in the ordinary way.
+//! Serves all calls except the few hot ones: relays HTTP/2 streams to and from the services, with ordinary routing.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};

@@ -1,5 +1,5 @@
-//! Streams of clients that want a leader (`WithRequireLeader`) end once there has been none for too long, whichever method
-//! they are of. Knows frames, not what is in them.
+//! Ends the streams of clients that require a leader (`WithRequireLeader`) once there has been none for too long, for every method. This
+//! module handles frames, and does not know their content.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc/interceptor.go`.
 
@@ -18,7 +18,7 @@ use crate::front::Front;
 /// A response's body that ends with an error when the leader is lost.
 pub(crate) struct RequireLeader {
     body: GrpcBody,
-    /// None once the stream was ended for it.
+    /// A future that completes when the leader is lost, or `None` once the stream has been ended for that reason.
     lost: Option<BoxFuture<'static, Status>>,
 }
 

@@ -5,7 +5,10 @@ use std::future::poll_fn;
 use bytes::Bytes;
 use h2::SendStream;
 
+/// Sends all of `data`, as fast as flow control allows.
+///
 /// # Errors
+///
 /// The client has reset the stream.
 pub(crate) async fn send_all(
     stream: &mut SendStream<Bytes>,

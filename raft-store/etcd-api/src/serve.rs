@@ -1,6 +1,6 @@
-//! Listening: gRPC and HTTP on one port, with or without TLS, until the front is shut down.
+//! Serves gRPC and HTTP on one port, with or without TLS, until the front is shut down.
 //!
-//! What may take long goes to the caller's runtime: the thread that serves a connection may be the store's own.
+//! Slow work runs on the caller's runtime, because the thread that serves a connection may be the store's own.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/embed/serve.go`.
 
@@ -44,12 +44,12 @@ pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait when the system has no resources for another connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// A listener that failed.
+/// The error of a listener that has failed.
 #[derive(Debug, thiserror::Error)]
 #[error("accepting connections failed: {0}")]
 pub struct ServeError(#[source] io::Error);
 
-/// What a listener offers.
+/// The set of endpoints that a listener serves.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Endpoints {
     Everything,
@@ -57,22 +57,22 @@ pub(crate) enum Endpoints {
     Metrics,
 }
 
-/// What every thread of a listener serves.
+/// The state that all threads of a listener share.
 pub(crate) struct Service {
     pub front: Front,
     pub dispatch: Dispatch,
     pub offer: Endpoints,
-    /// Where that may run which takes long.
+    /// The runtime on which slow work runs.
     pub others: Handle,
     acceptor: Option<TlsAcceptor>,
-    /// Calls that the services are answering.
+    /// The tasks of the calls that the services are handling.
     calls: TaskTracker,
-    /// They need not be answered any more.
+    /// Cancels the calls that are still running when the listener stops.
     over: CancellationToken,
 }
 
 impl Service {
-    /// Lets the services handle a call, in a task of its own, for as long as the client listens.
+    /// Hands a call to the services in a task of its own, which runs for as long as the client waits for the response.
     pub fn hand_on(&self, request: Request<RecvStream>, respond: SendResponse<Bytes>) {
         // What they send is made while they are written to, and nothing long at once.
         let here = matches!(
@@ -171,13 +171,13 @@ impl Front {
     }
 }
 
-/// The next connection, once there is a file descriptor to spare for it.
+/// Accepts the next connection, and returns it once a file descriptor can be spared for it.
 async fn accept(listener: &TcpListener) -> io::Result<std::net::TcpStream> {
     let (stream, _) = listener.accept().await?;
     Ok(raft_store::wait_for_descriptor(stream.into_std()?).await)
 }
 
-/// Whether the next connection may fare better.
+/// Returns whether an accept error is transient, so that the next connection may succeed.
 fn is_passing(error: &io::Error) -> bool {
     !matches!(
         error.kind(),
@@ -222,7 +222,7 @@ where
     }
 }
 
-/// HTTP/1: its requests are few, and some take long.
+/// Serves an HTTP/1 connection on the runtime for slow work, because its requests are few and some take long.
 async fn elsewhere<S>(stream: S, service: Arc<Service>) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,

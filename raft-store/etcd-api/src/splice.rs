@@ -23,14 +23,14 @@ use xebec_proto::mvccpb;
 use crate::convert::key_value;
 use crate::front::Front;
 
-/// The events' number in `WatchResponse`.
+/// The protobuf field number of `events` in `WatchResponse`.
 const EVENTS: u32 = 11;
-/// The previous state's number in `Event`.
+/// The protobuf field number of `prev_kv` in `Event`.
 const PREV_KV: u32 = 3;
 
-/// A watch's response whose events are not encoded yet, or already.
+/// A watch response whose events are kept separately, so that their shared encoding can be reused.
 pub(crate) struct WatchReply {
-    /// Everything but the events.
+    /// All fields of the response except the events.
     pub head: pb::WatchResponse,
     pub events: Vec<Arc<store::Event>>,
     /// Whether the watcher asked for the previous state.
@@ -48,7 +48,7 @@ impl From<pb::WatchResponse> for WatchReply {
 }
 
 impl WatchReply {
-    /// The response as a message, for those who do not want bytes.
+    /// Converts the reply to a protobuf message, for callers that do not want the encoded bytes.
     pub fn into_message(self) -> pb::WatchResponse {
         let events = self.events.iter();
         let events = events.map(|event| message(event, self.prev_kv)).collect();
@@ -105,7 +105,7 @@ fn message(event: &store::Event, prev_kv: bool) -> mvccpb::Event {
     }
 }
 
-/// The event without its previous state; made once for all watchers.
+/// Returns the encoding of the event without its previous state. It is computed once for all watchers.
 fn encoded(event: &store::Event) -> &Bytes {
     let encode = || {
         let message = message(event, false);
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn spliced_bytes_are_the_message() {
+    fn spliced_response_bytes_match_the_protobuf_message() {
         for prev_kv in [false, true] {
             check(store::EventKind::Put, prev_kv);
             check(store::EventKind::Delete, prev_kv);

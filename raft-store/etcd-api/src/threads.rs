@@ -1,8 +1,8 @@
-//! Where clients' connections are served: on the store's own thread, or on threads beside it.
+//! Chooses the threads that serve client connections: the store's own thread, or dedicated threads.
 //!
-//! Each connection stays on one thread, together with all its streams: what a request wakes runs next, on the same core. On
-//! the store's own thread a write wakes no other, which is most of what a lone one costs beside the disk; with cores to
-//! spare, clients have threads of their own, so that Raft and they work at the same time.
+//! Each connection stays on one thread with all its streams, so the tasks that a request wakes run next, on the same core. On the store's
+//! own thread a write wakes no other thread, which is most of the cost of a single write apart from the disk. With spare cores, clients get
+//! dedicated threads, so that they and Raft run in parallel.
 
 use std::io;
 use std::num::NonZero;
@@ -16,11 +16,12 @@ use tokio_util::task::TaskTracker;
 
 use crate::serve::{Endpoints, Service, serve_one};
 
-/// Cores up to which clients share the store's thread: the other is theirs, or the disk's.
+/// The number of cores up to which clients are served on the store's thread. The other core is left to the clients themselves, or to the
+/// disk.
 const CORES_SHARED: usize = 2;
-/// Threads for clients, however many cores there are: Raft's own thread is busy by then.
+/// The maximum number of threads for clients, however many cores there are. With this many, Raft's own thread is already busy.
 const MAX_THREADS: usize = 8;
-/// Connections that may wait for their thread.
+/// The maximum number of accepted connections that are queued for a thread.
 const QUEUED_CONNECTIONS: usize = 64;
 
 /// A thread that serves clients.
@@ -29,7 +30,7 @@ pub(crate) struct Thread {
     pub ended: oneshot::Receiver<()>,
 }
 
-/// Those of one listener.
+/// Starts the threads that serve the connections of one listener.
 pub(crate) fn start(service: &Arc<Service>) -> io::Result<Vec<Thread>> {
     let cores = thread::available_parallelism().map_or(1, NonZero::get);
     match own_threads(service.offer, cores) {
@@ -38,7 +39,7 @@ pub(crate) fn start(service: &Arc<Service>) -> io::Result<Vec<Thread>> {
     }
 }
 
-/// How many threads clients have for themselves.
+/// Returns the number of threads that are dedicated to clients.
 fn own_threads(offer: Endpoints, cores: usize) -> usize {
     match offer {
         Endpoints::Everything if cores <= CORES_SHARED => 0,
@@ -97,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_have_the_cores_that_raft_does_not_need() {
+    fn client_threads_use_the_cores_that_raft_does_not_need() {
         let check = |offer, cores, expect| assert_eq!(own_threads(offer, cores), expect);
         check(Endpoints::Everything, 1, 0);
         check(Endpoints::Everything, 2, 0);

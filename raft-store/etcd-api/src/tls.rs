@@ -22,9 +22,9 @@ use rustls::{RootCertStore, ServerConfig};
 pub struct TlsFiles {
     pub cert_file: PathBuf,
     pub key_file: PathBuf,
-    /// Certificates of clients must be signed by one of these, if they show any.
+    /// The CA certificates, one of which must have signed any certificate that a client presents.
     pub trusted_ca_file: Option<PathBuf>,
-    /// Clients must show a certificate.
+    /// Whether clients must present a certificate.
     pub client_cert_auth: bool,
 }
 
@@ -76,7 +76,7 @@ impl TlsFiles {
     }
 }
 
-/// The certificate as its files have it.
+/// The server certificate, which is reloaded when its files change.
 #[derive(Debug)]
 struct Renewed {
     cert_file: PathBuf,
@@ -87,7 +87,7 @@ struct Renewed {
 
 #[derive(Debug)]
 struct Current {
-    /// When the files were changed that it was read from.
+    /// The modification times of the certificate and key files when they were last read.
     changed: Option<[SystemTime; 2]>,
     key: Arc<CertifiedKey>,
 }

@@ -30,7 +30,7 @@ use crate::methods;
 use crate::send::send_all;
 use crate::serve::{Endpoints, Service};
 
-/// The calls that are answered here.
+/// The KV calls that the fast path handles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Range,
@@ -39,7 +39,7 @@ pub(crate) enum Kind {
     Txn,
 }
 
-/// A call that is answered here, and its number in the table of methods.
+/// A call that the fast path handles, and its index in the table of methods.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Method {
     kind: Kind,
@@ -47,7 +47,7 @@ pub(crate) struct Method {
 }
 
 impl Method {
-    /// The method of a request, if it is one of these and comes in the ordinary form.
+    /// Returns the method of a request, if the fast path handles it and the request has the ordinary form.
     pub fn of<B>(request: &Request<B>, offer: Endpoints) -> Option<Self> {
         let path = request.uri().path();
         let kind = match path.strip_prefix("/etcdserverpb.KV/")? {
@@ -70,13 +70,13 @@ impl Method {
     }
 }
 
-/// What is sent to a client.
+/// The body of a response to a client.
 enum Body {
     Whole(Bytes),
     Long(Pieces),
 }
 
-/// A response, and what it holds until it is sent.
+/// A response, and the resources that it holds until it is sent.
 struct Reply {
     body: Body,
     _permit: ResponsePermit,
@@ -169,7 +169,7 @@ pub(crate) async fn respond(
     }
 }
 
-/// Sends a body; none if the client has gone, leaves it unread, or it came to no end.
+/// Sends a response body. Returns `None` if the client has disconnected or does not read it, or if the body is incomplete.
 async fn send(stream: &mut SendStream<Bytes>, body: Body, front: &Front) -> Option<()> {
     let pieces = match body {
         Body::Whole(frame) => {
@@ -199,7 +199,7 @@ fn refuse(status: Status) -> Refused {
     Refused::Status(Box::new(status))
 }
 
-/// The request's one message.
+/// Reads the single message of a unary request.
 async fn message(body: &mut RecvStream, front: &Front) -> Result<Bytes, Refused> {
     let mut framing = Framing::new(front.max_message_bytes());
     while let Some(data) = body.data().await {
@@ -255,7 +255,7 @@ fn with_permit((reply, permit): (pb::TxnResponse, ResponsePermit)) -> Result<Rep
     })
 }
 
-/// Whether more than single keys are read.
+/// Returns whether the transaction reads any key range, rather than only single keys.
 fn reads_ranges(request: &pb::TxnRequest) -> bool {
     let mut ops = request.success.iter().chain(&request.failure);
     ops.any(|op| match &op.request {
@@ -265,7 +265,7 @@ fn reads_ranges(request: &pb::TxnRequest) -> bool {
     })
 }
 
-/// Runs on the other threads: the calls of this one need not wait for it.
+/// Runs `reply` on the runtime for slow work, so that the other calls on this thread need not wait for it.
 async fn elsewhere(
     service: &Service,
     reply: impl Future<Output = Result<Reply, Status>> + Send + 'static,
@@ -278,7 +278,8 @@ fn panicked() -> Status {
     Status::internal("the request handler panicked")
 }
 
-/// What may take long is read on the other threads: other calls of the connection need not wait for it.
+/// Handles a range request. A range that may take long is read on the runtime for slow work, so that the connection's other calls need not
+/// wait for it.
 async fn range(
     service: &Service,
     front: &Front,
@@ -341,7 +342,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_plain_kv_calls_are_handled_here() {
+    fn only_plain_kv_calls_take_the_fast_path() {
         let check = |path: &str, content: &str, encoding: Option<&str>, expect| {
             let mut request = Request::post(path).header("content-type", content);
             if let Some(encoding) = encoding {

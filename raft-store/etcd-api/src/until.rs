@@ -1,12 +1,12 @@
-//! Streams that go on until something else ends them: with an error, so that nobody takes a part for the whole.
+//! Streams that an external event can end. They then end with an error, so that no client mistakes a partial stream for a complete one.
 
 use std::future::Future;
 
 use futures::{Stream, StreamExt};
 use tonic::Status;
 
-/// The stream's items until it ends, or fails, or `ended` says why it must. Who has not read what there was is notified that, and
-/// no more of the stream.
+/// Yields the items of `items` until that stream ends or fails, or until `ended` completes with an error. A client that has not read all
+/// available items then gets that error and no further items.
 pub(crate) fn until<T: Send + 'static>(
     items: impl Stream<Item = Result<T, Status>> + Send + 'static,
     ended: impl Future<Output = Status> + Send + 'static,

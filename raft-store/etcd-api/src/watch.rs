@@ -1,7 +1,7 @@
-//! The Watch service: many watchers on one stream.
+//! The Watch service, which multiplexes many watchers on one stream.
 //!
-//! Each watcher has a task that puts its responses into the stream's bounded queue; a client that does not read holds up
-//! its own watchers only, and these read history from the store when it goes on.
+//! Each watcher has a task that puts its responses into the stream's bounded queue. A client that does not read blocks only its own
+//! watchers, which catch up from the store's history when it resumes.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc/watch.go`.
 
@@ -20,7 +20,7 @@ use crate::metrics::OpenStream;
 use crate::splice::WatchReply;
 use crate::watcher::{Progress, Query, Target, start, watched_range};
 
-/// Responses of one stream that wait for the client to read.
+/// The number of responses of one stream that are buffered until the client reads them.
 const RESPONSE_QUEUE: usize = 16;
 /// The id that stands for all watchers of a stream.
 const ALL_WATCHERS: i64 = -1;
@@ -59,7 +59,7 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Has it deliver nothing more, and say how far it is; none if it has ended.
+    /// Pauses the watcher's delivery and asks for its progress. Returns `None` if the watcher has ended.
     async fn hold(&self) -> Option<Option<Progress>> {
         let (sender, reply) = oneshot::channel();
         self.queries.send(Query::Hold(sender)).await.ok()?;
@@ -119,7 +119,7 @@ impl WatchStream {
         }
     }
 
-    /// None when the client is gone.
+    /// Queues a response for the client. Returns `None` if the client has disconnected.
     async fn send(&self, response: pb::WatchResponse) -> Option<()> {
         self.responses.send(Ok(response.into())).await.ok()
     }
@@ -136,7 +136,7 @@ impl WatchStream {
         self.send(response).await
     }
 
-    /// Starts a watcher, or says why not.
+    /// Starts a watcher, or responds with the reason why it cannot be created.
     async fn create(&mut self, request: pb::WatchCreateRequest) -> Option<()> {
         self.watchers
             .retain(|_, watcher| !watcher.task.is_finished());
@@ -221,7 +221,7 @@ impl WatchStream {
         .await
     }
 
-    /// One response for all watchers, only if each of them has delivered everything; otherwise none.
+    /// Sends one progress notification for all watchers if each of them has delivered everything, and nothing otherwise.
     async fn progress(&mut self) -> Option<()> {
         // What was acknowledged before the question is in the response: a client may compare the two.
         let asked_at = self.front.store.revision();
@@ -249,8 +249,8 @@ impl WatchStream {
         sent
     }
 
-    /// Holds all watchers; the revision up to which all have delivered everything, which is no older than any that one of
-    /// them was notified. None while one has not caught up.
+    /// Pauses all watchers, and returns the revision up to which all of them have delivered everything. It is no older than any revision
+    /// that one of them has sent. Returns `None` while a watcher has not caught up.
     async fn reached(&self) -> Option<i64> {
         let mut all = HashMap::new();
         for (id, watcher) in &self.watchers {

@@ -24,7 +24,7 @@ fn create(progress_notify: bool) -> Result<pb::WatchRequest, Status> {
     })
 }
 
-/// Requests that are made now, on a stream that stays open.
+/// Returns a stream that yields the given requests at once and then stays open.
 fn requests(
     made: Vec<Result<pb::WatchRequest, Status>>,
 ) -> impl Stream<Item = Result<pb::WatchRequest, Status>> + Send + Unpin + 'static {
@@ -46,7 +46,7 @@ fn refused(reason: &str) -> Reported {
     (-1, true, reason.to_owned())
 }
 
-/// The next responses of a stream.
+/// Reads the next `count` responses of a watch stream.
 async fn said(
     responses: &mut (impl Stream<Item = Result<WatchReply, Status>> + Unpin),
     count: usize,
@@ -61,7 +61,7 @@ async fn said(
 }
 
 #[tokio::test]
-async fn a_stream_has_only_so_many_watchers() {
+async fn watchers_per_stream_are_limited() {
     let options = Options {
         max_watchers_per_stream: 2,
         ..Options::default()
@@ -74,7 +74,7 @@ async fn a_stream_has_only_so_many_watchers() {
 }
 
 #[tokio::test]
-async fn all_streams_together_have_only_so_many_watchers() {
+async fn watchers_across_all_streams_are_limited() {
     let options = Options {
         max_watchers: 3,
         ..Options::default()
@@ -102,7 +102,7 @@ async fn all_streams_together_have_only_so_many_watchers() {
 }
 
 #[tokio::test]
-async fn progress_of_a_stream_without_watchers_is_the_revision() {
+async fn progress_of_a_stream_without_watchers_is_the_current_revision() {
     let (front, _dir) = front(Options::default()).await;
     let progress = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
     let progress = pb::WatchRequest {

@@ -1,4 +1,4 @@
-//! One watcher: the store's batches as etcd's responses.
+//! One watcher, which converts the store's event batches to etcd's watch responses.
 
 use std::time::Duration;
 
@@ -25,26 +25,26 @@ fn next_progress(front: &Front, id: i64) -> Instant {
     Instant::now() + interval + interval / 100 * (id.rem_euclid(10) as u32)
 }
 
-/// How far a watcher is.
+/// A watcher's progress in delivering events.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Progress {
-    /// Everything up to here was delivered.
+    /// The revision up to which all events have been delivered.
     pub revision: i64,
-    /// The newest revision that the client was notified.
+    /// The newest revision that has been sent to the client.
     pub told: i64,
 }
 
-/// What a stream asks of its watcher, to report progress for all of them in order.
+/// A command from a stream to one of its watchers, used to report progress for all watchers in order.
 pub(crate) enum Query {
-    /// How far it is; none while it has not caught up. It delivers nothing from then on.
+    /// Pauses delivery, and requests the watcher's progress, which is `None` while the watcher has not caught up.
     Hold(oneshot::Sender<Option<Progress>>),
-    /// It goes on.
+    /// Resumes delivery.
     Resume,
 }
 
 /// What a client wants to watch.
 pub(crate) struct Target {
-    /// To be filled in once it is known that there will be a watcher.
+    /// The watcher's id, which is set once it is certain that the watcher will be created.
     pub id: i64,
     watcher: Result<store::Watcher, i64>,
     prev_kv: bool,
@@ -52,7 +52,7 @@ pub(crate) struct Target {
     progress_notify: bool,
 }
 
-/// An empty key means from the first key on.
+/// Returns the key range that a request watches. An empty key means that the range starts at the first key.
 pub(crate) fn watched_range(request: &pb::WatchCreateRequest) -> store::KeyRange {
     let key = if request.key.is_empty() {
         Bytes::from_static(b"\0")
@@ -63,8 +63,11 @@ pub(crate) fn watched_range(request: &pb::WatchCreateRequest) -> store::KeyRange
 }
 
 impl Target {
+    /// Starts a watch in the store for a create request.
+    ///
     /// # Errors
-    /// The range is empty. (A start before the floor is answered later, as etcd does.)
+    ///
+    /// The range is empty. (A start revision that has been compacted is reported later, as etcd does.)
     pub(crate) fn new(
         front: &Front,
         request: pb::WatchCreateRequest,
@@ -93,7 +96,7 @@ impl Target {
     }
 }
 
-/// Runs until the client goes away or the store ends the watcher.
+/// Runs a watcher until the client disconnects or the store ends the watcher.
 pub(crate) async fn start(
     front: Front,
     target: Target,
@@ -175,7 +178,7 @@ fn reached(watcher: &store::Watcher, told: i64) -> Option<Progress> {
     Some(Progress { revision, told })
 }
 
-/// What a client gets whose start is before the floor of history: no revision in the header, no reason in words.
+/// Returns the response for a watcher whose start revision has been compacted. It has no revision in its header and no cancel reason.
 fn compaction(front: &Front, id: i64, compact_revision: i64) -> WatchReply {
     pb::WatchResponse {
         header: front.header(0),
@@ -187,7 +190,7 @@ fn compaction(front: &Front, id: i64, compact_revision: i64) -> WatchReply {
     .into()
 }
 
-/// One response, or several for a client that accepts fragments.
+/// Converts a batch of events to one response, or to several for a client that accepts fragments.
 fn replies(
     front: &Front,
     id: i64,

@@ -1,4 +1,4 @@
-//! What clients see of a connection, whichever way a call goes inside: through gRPC's own client, over a real socket.
+//! Tests of a connection as clients see it, whichever internal path a call takes. They use a real gRPC client over a real socket.
 
 use bytes::Bytes;
 use etcd_api::{Front, Options};
@@ -23,7 +23,7 @@ struct Server {
 }
 
 impl Server {
-    /// Ends once no thread of the server's is left: they must not outlive the test's process.
+    /// Stops the server and waits until all of its threads have ended, because they must not outlive the test's process.
     async fn end(self) {
         self.stop.cancel();
         drop(self.channel);
@@ -83,7 +83,7 @@ fn prefix(key: &str, end: &str, limit: i64) -> pb::RangeRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn values_of_every_size_come_back() {
+async fn values_of_every_size_round_trip() {
     let server = server().await;
     let mut kv = KvClient::new(server.channel.clone()).max_decoding_message_size(usize::MAX);
     for size in [0, 1, 255, 1024, 16_384, 65_536, 1_000_000] {
@@ -107,7 +107,7 @@ async fn values_of_every_size_come_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn errors_have_code_and_text() {
+async fn errors_carry_their_grpc_code_and_message() {
     let server = server().await;
     let mut kv = KvClient::new(server.channel.clone());
     let refused = kv.put(put("", "v")).await.unwrap_err();
@@ -131,9 +131,9 @@ async fn errors_have_code_and_text() {
     server.end().await;
 }
 
-/// A request counts as the message that etcd would log for it: 26 bytes around the value of a put with a key of two.
+/// A request's size is that of the message that etcd would log for it: for a put with a two-byte key, the value plus 26 bytes.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_may_be_as_large_as_the_limit_to_the_byte() {
+async fn request_size_limit_is_exact_to_the_byte() {
     const AROUND: usize = 26;
     let server = server().await;
     let mut kv = KvClient::new(server.channel.clone());
@@ -149,7 +149,7 @@ async fn a_request_may_be_as_large_as_the_limit_to_the_byte() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_does_not_take_a_part_of_a_snapshot_for_the_whole() {
+async fn client_does_not_mistake_a_partial_snapshot_for_a_complete_one() {
     let server = server().await;
     let mut kv = KvClient::new(server.channel.clone());
     // More than is on the way at once.
@@ -195,7 +195,7 @@ async fn many_calls_share_a_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn streams_go_on_beside_calls_and_end_with_the_server() {
+async fn streams_run_alongside_unary_calls_and_end_when_the_server_stops() {
     let server = server().await;
     let create = pb::WatchCreateRequest {
         key: "w/".into(),
@@ -227,7 +227,7 @@ async fn streams_go_on_beside_calls_and_end_with_the_server() {
     server.end().await;
 }
 
-/// The most memory that this process had at a time, bytes.
+/// Returns the peak memory usage of this process, in bytes.
 fn peak_bytes() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").expect("a process");
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
@@ -235,7 +235,7 @@ fn peak_bytes() -> usize {
     1024 * kilobytes.parse::<usize>().expect("a number")
 }
 
-/// Asks for everything on so many streams of one connection, and reads nothing of it.
+/// Requests all keys on each of `streams` streams of one connection, and reads none of the responses.
 async fn ask_and_do_not_read(address: std::net::SocketAddr, streams: usize) -> impl Sized {
     let socket = tokio::net::TcpStream::connect(address)
         .await
@@ -261,7 +261,7 @@ async fn ask_and_do_not_read(address: std::net::SocketAddr, streams: usize) -> i
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn long_ranges_come_whole_and_take_little_memory() {
+async fn long_ranges_arrive_complete_and_use_little_memory() {
     const KEYS: usize = 24;
     let server = server().await;
     let mut kv = KvClient::new(server.channel.clone()).max_decoding_message_size(usize::MAX);

@@ -13,13 +13,13 @@ const MAGIC: u64 = 0xED0C_DAED;
 const VERSION: u64 = 2;
 /// The size of a page's header, of one of its elements, and of a bucket's header.
 const HEADER: usize = 16;
-/// A meta page: the header, 56 bytes of fields, and their checksum.
+/// The size of a meta page: the header, 56 bytes of fields, and their checksum.
 const META: usize = 80;
 const BRANCH: u64 = 1;
 const LEAF: u64 = 2;
 const MAX_DEPTH: usize = 64;
 
-/// The state of the last transaction.
+/// A bbolt database as of its last transaction.
 pub struct Database {
     file: File,
     page_size: u64,
@@ -84,7 +84,7 @@ impl Database {
         })
     }
 
-    /// Bytes up to the last page in use.
+    /// Returns the size in bytes up to the last page in use.
     pub fn size(&self) -> u64 {
         self.pages * self.page_size
     }
@@ -111,7 +111,7 @@ impl Database {
         }
     }
 
-    /// With its overflow pages.
+    /// Reads the page `id` together with its overflow pages.
     fn page(&self, id: u64) -> Result<Bytes, Error> {
         let read = |count: u64| {
             if id.saturating_add(count) > self.pages {
@@ -130,12 +130,12 @@ impl Database {
     }
 }
 
-/// Keys and values; it ends after an error.
+/// An iterator over the keys and values of a bucket. It ends after an error.
 pub struct Rows<'a> {
     database: &'a Database,
-    /// From the root down: each page, and its next element.
+    /// The pages from the root down to the current one, each with the index of its next element.
     path: Vec<(Bytes, usize)>,
-    /// Ends a walk through pages that form a cycle.
+    /// The number of pages that may still be visited, which ends a traversal of pages that form a cycle.
     pages_left: u64,
 }
 
@@ -202,7 +202,7 @@ mod tests {
 
     const PAGE: usize = 80;
 
-    /// Two meta pages, a branch, and a leaf with the row `k`, `v`.
+    /// Returns a bbolt file with two meta pages, a branch page, and a leaf page with the key `k` and the value `v`.
     fn sample() -> Vec<u8> {
         let meta = [0, 0, VERSION << 32 | MAGIC, PAGE as u64, 2, 0, 0, 4, 1];
         let branch = [2, 1 << 16 | BRANCH, 0, 3, 0, 0, 0, 0, 0];
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_and_a_cycle_are_noticed() {
+    fn truncation_at_any_byte_and_page_cycles_are_detected() {
         let mut file = sample();
         assert_eq!(read(&file).unwrap(), [("k".into(), "v".into())]);
         for cut in HEADER + 4..file.len() {
@@ -234,7 +234,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
         #[test]
-        fn damage_neither_panics_nor_hangs(changes in prop::collection::vec((0..4 * PAGE, any::<u8>()), 1..12)) {
+        fn damaged_file_causes_no_panic_or_hang(changes in prop::collection::vec((0..4 * PAGE, any::<u8>()), 1..12)) {
             let mut file = sample();
             changes.into_iter().for_each(|(at, byte)| file[at] = byte);
             prop_assert!(!matches!(read(&file), Err(Error::Io(_))));

@@ -18,9 +18,9 @@ use bbolt::Database;
 
 /// The last version of etcd whose schema is known.
 const NEWEST: (u32, u32) = (3, 7);
-/// A database is a multiple of this, so its length says whether a checksum follows.
+/// The sector size. A database's size is a multiple of it, so the file's length shows whether a checksum follows.
 const SECTOR: u64 = 512;
-/// A key of the history: revision, `_`, sub-revision. A deletion's has a `t` behind it.
+/// The length of a key in the history: revision, `_`, sub-revision. The key of a deletion has an additional `t` at the end.
 const REVISION_KEY: usize = 17;
 
 /// Why a file cannot be read as a snapshot.
@@ -45,7 +45,7 @@ pub enum Error {
     Newer(String),
 }
 
-/// One entry of the history. Of a deletion, only key and `mod_revision` are set.
+/// One entry of the history. For a deletion, only the key and `mod_revision` are set.
 pub struct Change {
     pub is_deletion: bool,
     pub kv: KeyValue,
@@ -55,7 +55,7 @@ pub struct Change {
 pub struct Lease {
     #[prost(int64, tag = "1")]
     pub id: i64,
-    /// As it was granted, in seconds.
+    /// The lease's granted TTL, in seconds.
     #[prost(int64, tag = "2")]
     pub ttl: i64,
 }
@@ -63,9 +63,9 @@ pub struct Lease {
 /// Users with the hashes of their passwords, and roles.
 pub struct Auth {
     pub is_enabled: bool,
-    /// Eight bytes, big-endian.
+    /// The auth revision, as eight big-endian bytes.
     pub revision: Bytes,
-    /// Each name with its message of `authpb`.
+    /// The name of each user, with the user's encoded `authpb` message.
     pub users: Vec<(Bytes, Bytes)>,
     pub roles: Vec<(Bytes, Bytes)>,
 }
@@ -113,7 +113,7 @@ impl Snapshot {
         }
     }
 
-    /// None for a bucket that is absent.
+    /// Returns the keys and values of a bucket. A bucket that does not exist has none.
     fn rows(
         &self,
         bucket: &'static str,
@@ -123,7 +123,7 @@ impl Snapshot {
         Ok(rows.transpose()?.into_iter().flatten())
     }
 
-    /// Empty if it is absent. For small buckets.
+    /// Returns the value of `key` in `bucket`, or an empty value if it is absent. It is meant for small buckets.
     fn get(&self, bucket: &'static str, key: &str) -> Result<Bytes, Error> {
         let mut all: BTreeMap<_, _> = self.rows(bucket)?.collect::<Result<_, _>>()?;
         Ok(all.remove(key.as_bytes()).unwrap_or_default())
@@ -184,7 +184,7 @@ impl Snapshot {
         })
     }
 
-    /// Reads every row.
+    /// Computes the snapshot's status, which reads every row.
     pub fn status(&self) -> Result<Status, Error> {
         let mut status = Status {
             size: self.database.size(),
@@ -210,7 +210,7 @@ impl Snapshot {
 pub struct Latest {
     snapshot: Snapshot,
     pub revision: i64,
-    /// Among the changes.
+    /// The positions of the latest versions in the sequence of changes.
     positions: HashSet<usize>,
 }
 

@@ -1,4 +1,4 @@
-//! What opening a data directory accepts, keeps and removes.
+//! Tests of what is accepted, kept and removed when a data directory is opened.
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn open(path: &Path, expected: Option<u64>) -> Result<DataDir, String> {
 }
 
 #[test]
-fn what_was_replaced_goes_and_what_was_not_adopted_too() {
+fn opening_removes_replaced_and_unadopted_generations() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path();
     let make = |name: &str| fs::create_dir(path.join(name)).unwrap();

@@ -1,5 +1,5 @@
-//! Bytes and inodes that the store holds while the disk has them, and releases when it is full: a ballast file, and a directory
-//! of empty files. That is in the log's directory, because version 0.2 refuses unknown names beside it.
+//! The disk reserve: bytes and inodes that the store holds while the disk has them, and releases when it is full. It consists of a ballast
+//! file and a directory of empty files. That directory is inside the log's directory, because version 0.2 rejects unknown names beside it.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,7 +13,7 @@ use crate::{limits, threads};
 
 const INODES: &str = "reserved-inodes";
 
-/// So much of a file system.
+/// An amount of file system space, in bytes and inodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Amount {
     pub bytes: u64,
@@ -27,7 +27,7 @@ impl Amount {
         Self { bytes, inodes }
     }
 
-    /// What is free on the file system of `path`, without what it keeps for root.
+    /// Returns the free space on the file system of `path`, excluding the space reserved for root.
     pub fn free(path: &Path) -> io::Result<Self> {
         if let Some(free) = threads::simulated_free_space() {
             return Ok(Self::new(free, free));
@@ -54,7 +54,7 @@ impl Amount {
 pub struct Reserve {
     data_dir: PathBuf,
     ballast: PathBuf,
-    /// Its files are named by number, from 1 on and without a gap.
+    /// The directory of empty files that reserve inodes. They are numbered from 1 without gaps.
     inodes: PathBuf,
 }
 
@@ -67,7 +67,7 @@ impl Reserve {
         }
     }
 
-    /// That of the member in `data_dir`, if there is one.
+    /// Returns the reserve of the member in `data_dir`, if there is one.
     pub fn find(data_dir: &Path) -> Option<Self> {
         Some(Self::new(data_dir, &DataDir::log_in(data_dir)?))
     }
@@ -83,7 +83,8 @@ impl Reserve {
         }
     }
 
-    /// For a write that found the disk full. If `needed` seems to be free, the write is larger than that.
+    /// Releases space for a write that found the disk full, but never goes below `kept`. If `needed` already seems to be free, the write is
+    /// larger than that, so `needed` more bytes are released.
     pub fn release(&self, needed: Amount, kept: Amount) {
         let free = Amount::free(&self.data_dir).unwrap_or(Amount::NONE);
         match needed.minus(free) {
@@ -163,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_takes_what_is_spare_and_releases_all_but_what_is_kept() {
+    fn reserve_fills_from_spare_space_and_releases_down_to_the_kept_amount() {
         let dir = tempfile::tempdir().unwrap();
         let reserve = Reserve::new(dir.path(), &dir.path().join("log"));
         let held = || Amount::new(reserve.bytes(), reserve.inodes());

@@ -32,7 +32,8 @@ impl Engine {
         self.property(&FAMILIES, "rocksdb.live-blob-file-size")
     }
 
-    /// RocksDB checks only its tables when it opens. It would miss a lost or truncated blob file until a client reads from it.
+    /// Verifies that no blob file is lost or truncated. RocksDB checks only its tables when it opens, and would not notice until a client
+    /// reads from the file.
     pub(super) fn verify_blob_files(&self) -> Result<(), EngineError> {
         let before = self.blob_bytes();
         let path = &self.directory.path;
@@ -54,7 +55,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Copies the live values to new blob files, in each family for which that `is_due`.
+    /// Copies the live values to new blob files, in each column family for whose usage `is_due` returns true.
     pub fn collect_blobs(&self, is_due: impl Fn(BlobUsage) -> bool) -> Result<(), EngineError> {
         let _alone = self.collecting.lock();
         for family in FAMILIES {

@@ -1,4 +1,5 @@
-//! The database as files: what RocksDB's errors say about them, whether they hold data, and a copy that does not open them.
+//! The database's files: classifying RocksDB's errors about them, checking whether they hold data, and copying them without opening the
+//! database.
 
 use std::fs::{self, File};
 use std::io;
@@ -10,7 +11,7 @@ use crate::damage::BAD_BLOCK_ERRORS;
 use crate::disk::DISK_FULL_ERRORS;
 use crate::mvcc::engine::EngineError;
 
-/// Gives an error of RocksDB its type. Its C API passes an `errno` only as the C library's text.
+/// Classifies a RocksDB error as an [`EngineError`]. RocksDB's C API reports an `errno` only as the C library's message text.
 pub(super) fn failed(error: rocksdb::Error) -> EngineError {
     typed(error.kind(), error.into_string())
 }
@@ -37,7 +38,7 @@ fn list(path: &Path) -> io::Result<Vec<PathBuf>> {
     }
 }
 
-/// Tables and blob files hold the rows, and never change.
+/// Returns whether `file` is a table or a blob file. These files hold the rows, and never change.
 fn holds_rows(file: &Path) -> bool {
     file.extension()
         .is_some_and(|extension| extension == "sst" || extension == "blob")
@@ -69,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_errors_of_the_data_are_damage() {
+    fn only_errors_caused_by_the_data_count_as_damage() {
         for (code, expected) in [
             (libc::EIO, true),
             (libc::EBADMSG, true),

@@ -9,7 +9,7 @@ use crate::disk::{FOR_STATE, WriteError};
 use crate::mvcc::engine::{Family, Read, WriteSet};
 
 #[test]
-fn what_the_reserve_releases_is_enough_to_resume_after_a_failed_flush() {
+fn released_reserve_is_enough_to_resume_after_a_failed_flush() {
     let disk = SmallDisk::mount(FOR_STATE.bytes).unwrap();
     let path = disk.path().join("state");
     let engine = Engine::open(&path, 1 << 20).unwrap();

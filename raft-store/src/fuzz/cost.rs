@@ -1,15 +1,15 @@
-//! What decoders cost: processor time of each input, memory of each turn.
+//! Measures the cost of decoders during fuzzing: the processor time of each input, and the memory of each turn with a target.
 
 use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 
-/// No input may take longer, in processor time.
+/// The maximum processor time for one input.
 const MOST_TIME: Duration = Duration::from_millis(250);
-/// Nor may one make the process take more memory than it had, bytes. Inputs have a few kilobytes.
+/// The maximum growth of the process's memory that an input may cause, in bytes. Inputs have a few kilobytes.
 const MOST_MEMORY: usize = 64 * 1024 * 1024;
 
-/// The most that a target took so far.
+/// The highest time and memory usage of a fuzz target so far.
 #[derive(Debug, Default)]
 pub struct Cost {
     slowest: Duration,
@@ -26,7 +26,7 @@ impl Cost {
         self.slowest = self.slowest.max(took);
     }
 
-    /// Measures the peak of what `work` takes.
+    /// Measures the peak memory usage of `work`.
     pub fn memory(&mut self, what: &str, work: impl FnOnce(&mut Self)) {
         // Forgets the peak so far. Without it, as in some sandboxes, only growth beyond all before is seen.
         let _ = std::fs::write("/proc/self/clear_refs", "5");
@@ -49,7 +49,7 @@ fn processor_time() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map_or(Duration::ZERO, Duration::from)
 }
 
-/// The most memory that this process had at a time, since it was last forgotten.
+/// Returns the peak memory usage of this process since the peak was last reset.
 fn peak_bytes() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));

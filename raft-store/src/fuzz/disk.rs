@@ -1,5 +1,5 @@
-//! What this member may find on its disk, one piece at a time: rows of the state, records of the log, blocks of a
-//! snapshot, the file that names the member.
+//! Fuzz targets for single pieces of data on a member's disk: rows of the state, records of the log, blocks of a snapshot, and the identity
+//! file.
 
 use bytes::Bytes;
 
@@ -118,8 +118,8 @@ impl Read for EmptyEngine {
     }
 }
 
-/// Everything that a start reads of the state: revisions, leases, alarms, how far cleaning has come, what was applied, who
-/// was removed. Whether all of it was taken.
+/// Fuzzes everything that a start reads from the state: revisions, leases, alarms, the progress of cleanup, the last applied entry, and the
+/// removed members. Returns whether all of it was accepted.
 fn load_rows(data: &[u8]) -> bool {
     let mut reader = Reader::new(Bytes::copy_from_slice(data));
     let mut writes = WriteSet::default();

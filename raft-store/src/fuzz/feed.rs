@@ -1,5 +1,5 @@
-//! Making inputs and feeding them: each follows from a seed, its target and its number, all of which are printed before a
-//! failure ends the run.
+//! Generates fuzz inputs and feeds them to the targets. Each input is determined by a seed, its target and its number, all of which are
+//! printed before a failure ends the run.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use super::cost::Cost;
 
 /// How long a long run stays with one target.
 const TURN: Duration = Duration::from_millis(100);
-/// Numbers that decoders of text and of varints like least.
+/// Edge-case numbers for decoders of text and of varints.
 const NUMBERS: [&str; 6] = [
     "0",
     "-1",
@@ -22,7 +22,7 @@ const NUMBERS: [&str; 6] = [
     "0.5",
 ];
 
-/// The short run: every sample is taken, and foreign inputs made from them do no harm.
+/// Does the short run, which checks that every sample is accepted and that mutated samples do no harm.
 pub fn check(targets: &[&Target]) {
     for target in targets {
         let samples = (target.samples)();
@@ -36,8 +36,8 @@ pub fn check(targets: &[&Target]) {
     }
 }
 
-/// The long run, as a program with the arguments `[SEED] [SECONDS] [TARGET]`: the time is shared among the targets whose
-/// name contains the last.
+/// Does the long run, as a program with the arguments `[SEED] [SECONDS] [TARGET]`. The time is shared among the targets whose name contains
+/// `TARGET`.
 pub fn command(targets: &[&Target]) {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let number = |at: usize, default| {
@@ -125,7 +125,7 @@ fn edit(data: &mut Vec<u8>, samples: &[Vec<u8>], random: &mut StdRng) {
     }
 }
 
-/// Puts another number where digits stand at or after `at`.
+/// Replaces the digits at or after `at` with another number.
 fn replace_number(data: &mut Vec<u8>, at: usize, random: &mut StdRng) {
     let is_digit = |byte: &u8| byte.is_ascii_digit();
     let Some(start) = data[at..].iter().position(is_digit) else {

@@ -1,5 +1,5 @@
-//! Whole files that this member may find or be sent: segments of the log, snapshots. Checksums of half of the inputs are
-//! made right again after they were edited, so that what is behind them is reached.
+//! Fuzz targets for whole files that a member may find or receive: log segments and snapshots. Half of the inputs have their checksums
+//! corrected after mutation, so that the code behind the checks is reached.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,11 +13,11 @@ pub const TARGETS: &[Target] = &[
     Target::new("snapshot files", snapshots, verify).slow(),
 ];
 
-/// The member whose log it is.
+/// The id of the member that owns the fuzzed log.
 const MEMBER: u64 = 7;
 const MOST_SEGMENTS: u64 = 4;
 
-/// A directory of its own, removed when dropped.
+/// A temporary directory that is removed when dropped.
 pub struct Folder {
     pub path: PathBuf,
 }
@@ -32,7 +32,7 @@ impl Folder {
         Self { path }
     }
 
-    /// Of all files in it.
+    /// Returns the total size of the files in the directory, in bytes.
     pub fn bytes(&self) -> u64 {
         let entries = std::fs::read_dir(&self.path).into_iter().flatten();
         let metadata = entries.flatten().filter_map(|entry| entry.metadata().ok());
@@ -53,7 +53,8 @@ impl Drop for Folder {
     }
 }
 
-/// A byte whose lowest bit asks for right checksums, then segments: two bytes with a length before each but the last.
+/// Fuzzes log recovery. The lowest bit of the first byte of `data` requests correct checksums. Segments follow, each but the last preceded
+/// by a two-byte length.
 fn recover(data: &[u8]) -> bool {
     let Some((flags, mut rest)) = data.split_first() else {
         return false;
@@ -86,7 +87,7 @@ fn segments() -> Vec<Vec<u8>> {
     vec![sealed, to_seal]
 }
 
-/// A byte whose lowest bit asks for right checksums, then the file.
+/// Fuzzes snapshot verification. The lowest bit of the first byte of `data` requests correct checksums, and the rest is the file.
 fn verify(data: &[u8]) -> bool {
     let Some((flags, content)) = data.split_first() else {
         return false;

@@ -1,4 +1,4 @@
-//! What other members may send: frames, messages in the encoding of the log, and rare ones that are JSON.
+//! Fuzz targets for what other members may send: frames, messages in the log's encoding, and the rare messages that are JSON.
 
 use bytes::Bytes;
 use openraft::raft::{
@@ -91,7 +91,7 @@ pub const TARGETS: &[Target] = &[
     Target::new("error", errors, json::<Error>),
 ];
 
-/// JSON of one type.
+/// Fuzzes the JSON decoder of `T`, and returns whether `data` was accepted.
 pub fn json<T: Serialize + DeserializeOwned>(data: &[u8]) -> bool {
     let Ok(value) = serde_json::from_slice::<T>(data) else {
         return false;
@@ -149,7 +149,8 @@ fn time_to_live(data: &[u8]) -> bool {
     true
 }
 
-/// Calls of a member that sends its state: each a byte that says which, and a body. All were taken if it is true.
+/// Fuzzes the receiver of a snapshot with a sequence of calls, each a byte that selects the call followed by a body. Returns whether all
+/// calls were accepted.
 fn incoming(data: &[u8]) -> bool {
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     let runtime = runtime.expect("a runtime that needs nothing");

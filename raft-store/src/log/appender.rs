@@ -1,8 +1,8 @@
-//! The end of the log: whole blocks, written past the page cache where the file system allows it.
+//! Appends to the log in whole blocks, bypassing the page cache where the file system allows it.
 //!
-//! A sync then only waits for the disk: nothing is to be written back, and a segment's blocks were all written before
-//! ([`super::spare`]), so that the file system has nothing of its own to write either. The last block, not full yet, is
-//! written again with what follows; its first bytes stay what they are.
+//! A sync then only waits for the disk: there are no dirty pages to write back, and all blocks of a segment were written in advance
+//! ([`super::spare`]), so the file system has no metadata to write either. The last, partly filled block is written again with the data
+//! that follows; its first bytes stay the same.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -12,19 +12,19 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use super::segment::{Directory, Segment};
 use crate::limits;
 
-/// What direct writes are aligned to, in the file and in memory: no less than the block of any disk or file system met.
+/// The alignment of direct writes, in the file and in memory. It is at least the block size of every disk and file system seen so far.
 const BLOCK: usize = 4096;
 
-/// A segment, and where the next record goes.
+/// A segment that is being appended to, and the offset of its next record.
 pub struct Appender {
     pub segment: Segment,
     pub end: u64,
-    /// The same file past the page cache; none where the file system has no such thing.
+    /// The segment's file opened for direct I/O, or `None` if the file system does not support that.
     direct: Option<File>,
 }
 
 impl Appender {
-    /// Goes on with `segment` at `end`; `blocks` takes over what stands before it in the last block.
+    /// Continues appending to `segment` at the offset `end`. The preceding bytes of the last block are loaded into `blocks`.
     pub fn new(
         directory: &Directory,
         segment: Segment,
@@ -40,12 +40,12 @@ impl Appender {
         })
     }
 
-    /// Whether `len` bytes fit.
+    /// Returns whether `len` more bytes fit into the segment.
     pub fn has_space(&self, len: u64) -> bool {
         self.end + len <= self.segment.capacity
     }
 
-    /// Writes `bytes` behind the end. They are durable after a sync.
+    /// Appends `bytes` to the segment. They are durable after a sync.
     pub fn append(&mut self, bytes: &[u8], blocks: &mut Blocks) -> io::Result<()> {
         match &self.direct {
             Some(direct) => {
@@ -78,18 +78,18 @@ fn open_direct(directory: &Directory, number: u64) -> Option<File> {
     options.open(directory.path_of(number)).ok()
 }
 
-/// Memory for whole blocks at an aligned address: what the last block holds so far, then what is to be written.
+/// An aligned buffer for whole blocks. It holds the current content of the last block, followed by the bytes to write.
 #[derive(Default)]
 pub struct Blocks {
     memory: Vec<u8>,
-    /// Bytes behind which the address is aligned.
+    /// The number of bytes at the start of the buffer that are skipped to reach an aligned address.
     skip: usize,
-    /// Bytes of records.
+    /// The number of record bytes in the buffer.
     len: usize,
 }
 
 impl Blocks {
-    /// Takes over the last block of a file whose records end at `end`.
+    /// Loads the last block of a file whose records end at `end`.
     fn begin(&mut self, file: &File, end: u64) -> io::Result<()> {
         self.len = 0;
         let held = (end % BLOCK as u64) as usize;
@@ -100,7 +100,7 @@ impl Blocks {
         Ok(())
     }
 
-    /// The last block with `bytes` behind what it held, filled up with zeros: all that is to be written.
+    /// Appends `bytes` to the content of the last block, pads it with zeros, and returns the blocks to write.
     fn with(&mut self, bytes: &[u8]) -> &[u8] {
         let (from, to) = (self.len, self.len + bytes.len());
         self.reserve(to);
@@ -114,7 +114,7 @@ impl Blocks {
         &self.memory[whole]
     }
 
-    /// Forgets the blocks that are full.
+    /// Discards the full blocks, and keeps only the last, partly filled one.
     fn keep_last(&mut self) {
         let full = self.len - self.len % BLOCK;
         let held = self.range(full..self.len);
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_appended_is_what_the_file_holds() {
+    fn file_holds_exactly_the_appended_bytes() {
         let dir = tempfile::tempdir().unwrap();
         let directory = Directory::open(dir.path().to_owned(), 4 * 1024 * 1024).unwrap();
         let mut blocks = Blocks::default();

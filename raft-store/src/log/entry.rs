@@ -1,4 +1,4 @@
-//! An entry's bytes, in the log and on the way to other members: the same in both.
+//! The encoding of a log entry, which is the same on disk and in messages to other members.
 
 use crate::codec::{DecodeError, Reader, put_u64};
 use crate::raft::{Entry, LogId, Membership, Payload, Proposal};

@@ -1,10 +1,10 @@
-//! The only writer of the log: takes all that is queued, writes it once, syncs once, and notifies all waiters.
+//! The only writer of the log: it takes everything that is queued, writes it once, syncs once, and notifies all waiters.
 //!
-//! It has a thread of its own. Whoever queues little and could do nothing else meanwhile may do its work instead
-//! ([`Shared::flush_here`]): that spares two changes of thread, most of what a lone write waits for beside the disk.
+//! It has its own thread. A caller that queues little and has nothing else to do meanwhile may flush inline instead
+//! ([`Shared::flush_here`]). That saves two thread switches, which are most of a single write's latency apart from the disk.
 //!
-//! A write or sync that fails ends the process: after a failed `fsync` nobody knows what is on disk, so it is never
-//! tried again. Only the creation of a segment is repeated, for as long as the disk is full.
+//! A failed write or sync ends the process: after a failed `fsync` the content of the disk is unknown, so it is never retried. Only the
+//! creation of a segment is retried, for as long as the disk is full.
 
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -39,7 +39,7 @@ pub struct Queue {
     bytes: Vec<u8>,
     records: Vec<Queued>,
     waiters: Vec<Waiter>,
-    /// Something waits: write now (else the records go along with the next that does).
+    /// Whether a waiter needs the records written now. Otherwise they are written with the next record that has a waiter.
     due: bool,
     stopping: bool,
 }
@@ -49,7 +49,7 @@ struct Queued {
     effect: Effect,
 }
 
-/// What a record changes in the positions once written.
+/// The effect that a record has on the log's in-memory positions once it is written.
 enum Effect {
     None,
     Entry(u64),
@@ -59,7 +59,7 @@ enum Effect {
     Vote(Vote),
 }
 
-/// Who is notified when everything queued before is durable.
+/// A waiter that is notified when all records queued before it are durable.
 pub enum Waiter {
     Append(IOFlushed<TypeConfig>),
     Other(oneshot::Sender<()>),
@@ -80,20 +80,20 @@ pub struct Shared {
     pub state: Mutex<State>,
     queue: Mutex<Queue>,
     wake: Condvar,
-    /// Rung instead in a simulation.
+    /// Wakes the flusher in a simulation, where it is a task instead of a thread.
     simulated_wake: tokio::sync::Notify,
-    /// Taken before the queue is: batches are written in the order in which they were queued.
+    /// The flusher's state. It is locked before the queue, so that batches are written in the order in which they were queued.
     pub(super) writer: Mutex<Option<Flusher>>,
     /// The newest commit index that this process has synced.
     pub(super) durable_commit: AtomicU64,
     member: u64,
     /// The newest vote on the disk.
     written_vote: watch::Sender<Option<Vote>>,
-    /// What a sync takes lately, or took last if that was longer.
+    /// The recent duration of a sync in microseconds, or the duration of the last sync if that was longer.
     sync_micros: AtomicU64,
     /// Notified when enough segments have piled up that the state should be flushed and the log purged.
     checkpoint_due: Arc<tokio::sync::Notify>,
-    /// That of a running member.
+    /// The disk of the member, once the member is running.
     pub disk: OnceLock<Arc<Disk>>,
     /// The first damage that a read met. Errors lose their type on the way through openraft.
     pub(super) damage: OnceLock<Damage>,
@@ -124,12 +124,12 @@ impl Shared {
         }
     }
 
-    /// Queues records, and a waiter for them all. Without one they are written with the next that has.
+    /// Queues records, and a waiter for all of them. Records without a waiter are written together with the next records that have one.
     pub fn enqueue(&self, records: impl Iterator<Item = Record>, waiter: Option<Waiter>) {
         self.queue(records, waiter, false);
     }
 
-    /// As [`Self::enqueue`], for a caller that goes on with [`Self::flush_here`] or [`Self::wake`].
+    /// Queues records like [`Self::enqueue`], for a caller that then calls [`Self::flush_here`] or [`Self::wake`].
     pub fn enqueue_here(&self, records: impl Iterator<Item = Record>, waiter: Waiter) {
         self.queue(records, Some(waiter), true);
     }
@@ -179,8 +179,8 @@ impl Shared {
         }
     }
 
-    /// Begins to write the vote, unless that has begun already; it is durable once that shows in what is returned. A vote
-    /// that is not higher than all others is written only if `must` be.
+    /// Queues the vote for writing, unless it is already queued. The vote is durable once the returned receiver shows it. A vote that is
+    /// not higher than all earlier ones is written only if `must` is set.
     pub fn queue_vote(&self, vote: Vote, must: bool) -> watch::Receiver<Option<Vote>> {
         let written = self.written_vote.subscribe();
         let mut queue = self.queue.lock();
@@ -197,8 +197,8 @@ impl Shared {
         written
     }
 
-    /// Writes what is queued on the calling thread, unless the disk is slow or may be full, or the flusher at work: then it
-    /// goes on with that.
+    /// Writes the queued records on the calling thread. If the disk is slow or may be full, or the flusher is busy, it leaves them to the
+    /// flusher.
     pub fn flush_here(&self) {
         if self.disk.get().is_some_and(|disk| disk.refuses_writes()) {
             return self.wake();
@@ -261,7 +261,7 @@ impl Votes for Shared {
 pub struct Flusher {
     pub directory: Directory,
     pub active: Option<Appender>,
-    /// Of whatever segment is the active one.
+    /// The write buffer of the active segment.
     pub blocks: Blocks,
     pub spares: SpareMaker,
     pub next_number: u64,
@@ -269,13 +269,15 @@ pub struct Flusher {
     pub segments: Vec<Segment>,
     /// The segment that was last recorded as the newest.
     pub head: Option<u64>,
-    /// A segment that was cut short under the writer. Its length no longer shows that once it has been written to the end.
+    /// The number of a segment that was truncated externally while it was being written. Its length no longer shows that once it has been
+    /// written to the end.
     pub cut_short: Option<u64>,
-    /// What is being written; its allocation is reused.
+    /// The records that are being written. The allocation is reused.
     pub batch: Queue,
-    /// The newest that was written: what is queued may be torn, and what it commits with it.
+    /// The newest commit position that has been written. A queued one does not count, because it may be torn together with the entries that
+    /// it commits.
     pub committed: Option<LogId>,
-    /// Of a sync lately: the mean, later ones counting more.
+    /// The recent duration of a sync, as a mean in which later syncs weigh more.
     pub sync_time: Duration,
 }
 
@@ -477,7 +479,7 @@ impl Flusher {
         Ok(())
     }
 
-    /// The active segment if `len` more bytes fit, or the next one.
+    /// Returns the appender of the active segment if `len` more bytes fit, and otherwise that of a new segment.
     fn permit_for(&mut self, shared: &Shared, len: u64) -> io::Result<Appender> {
         let mut closing = Vec::new();
         let closing_len = Record::Closed.encode(&mut closing) as u64;
@@ -495,7 +497,7 @@ impl Flusher {
         self.open_next(shared, len + closing_len)
     }
 
-    /// Makes the next segment; it begins with all that the segments before it may take away with them.
+    /// Creates the next segment. It begins with a copy of the records that would be lost when the earlier segments are purged.
     fn open_next(&mut self, shared: &Shared, len: u64) -> io::Result<Appender> {
         let mut preamble = Vec::new();
         let mut lens = vec![

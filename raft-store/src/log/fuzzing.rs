@@ -1,4 +1,4 @@
-//! What the fuzzer feeds to the log: whole segments, in a directory as a start finds them.
+//! Fuzzing helpers for the log: whole segments in a directory, as a start finds them.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use super::segment::Directory;
 use crate::command::Batch;
 use crate::raft::{Entry, Payload, Vote, log_id};
 
-/// Reads a log that is there; whether it was taken. What was recovered once is recovered again.
+/// Recovers the log in `folder`, and returns whether it was accepted. Asserts that a second recovery finds the same.
 pub fn recover_foreign(folder: &Path, member: u64) -> bool {
     let start = || {
         let directory = Directory::open(folder.to_owned(), 4096);
@@ -27,7 +27,7 @@ pub fn recover_foreign(folder: &Path, member: u64) -> bool {
     true
 }
 
-/// Makes the checksums of all records right.
+/// Corrects the checksums of all records in a segment.
 pub fn fix_checksums(segment: &mut [u8], number: u64) {
     let mut at = 0;
     while let Some(record) = segment.get_mut(at..).filter(|rest| rest.len() >= HEADER) {
@@ -42,7 +42,7 @@ pub fn fix_checksums(segment: &mut [u8], number: u64) {
     }
 }
 
-/// Two segments with every kind of record; the second goes on.
+/// Returns two sample segments with every kind of record. The second segment is still open.
 pub fn sample_segments(batch: &Batch, member: u64) -> [Vec<u8>; 2] {
     let entry = |term, index, payload| {
         Record::Entry(Entry {

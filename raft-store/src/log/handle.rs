@@ -1,4 +1,4 @@
-//! The open log for those who verify it, beside Raft, which owns it.
+//! A handle to the open log, which Raft owns, for the code that verifies it.
 
 use std::io;
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use super::storage::LogReader;
 use crate::damage::Damage;
 use crate::raft::{LogId, Payload, Vote};
 
-/// What tells an entry from any other. Its id alone does not: a cluster that went back in time uses the same ids again.
+/// The data that distinguishes a log entry from any other. Its id alone does not, because a cluster that was rolled back reuses ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntryMark {
     pub id: LogId,
-    /// The random number of the process that proposed it, and its sequence number there; zeros for Raft's own entries. None if
-    /// the entry has been purged.
+    /// The random number of the process that proposed the entry, and the entry's sequence number in that process. Both are zero for Raft's
+    /// own entries. `None` if the entry has been purged.
     pub origin: Option<(u64, u64)>,
 }
 
@@ -43,12 +43,12 @@ impl LogHandle {
         self.shared.state.lock().last
     }
 
-    /// An index that the log never falls below again, whatever crashes or is elected.
+    /// Returns the durable commit index, below which the log never falls again, whatever crashes or elections follow.
     pub fn durable_commit(&self) -> u64 {
         self.shared.durable_commit.load(Ordering::Relaxed)
     }
 
-    /// None if the log does not hold the entry, or cannot read it.
+    /// Returns the mark of the entry at `index`, or `None` if the log does not hold the entry or cannot read it.
     pub fn mark(&self, index: u64) -> Option<EntryMark> {
         let entry = LogReader::new(self.clone())
             .entries(index..=index)
@@ -81,15 +81,15 @@ impl LogHandle {
         self.shared.damage.get()
     }
 
-    /// Like [`Self::mark`], and also for an entry that is purged.
+    /// Returns the mark of an entry like [`Self::mark`], but also works for an entry that has been purged.
     pub fn mark_of(&self, id: LogId) -> EntryMark {
         self.mark(id.index)
             .filter(|mark| mark.id == id)
             .unwrap_or(EntryMark { id, origin: None })
     }
 
-    /// Writes deleted segments back from their open files; whether there were any. Fails with [`Damage`] if one was
-    /// cut short. Blocks.
+    /// Writes deleted segments back from their open files, and returns whether there were any. Fails with [`Damage`] if a segment was
+    /// truncated. This call blocks.
     pub fn restore_deleted(&self) -> io::Result<bool> {
         let mut writer = self.shared.writer.lock();
         let Some(flusher) = writer.as_mut() else {

@@ -1,10 +1,10 @@
-//! An empty file whose name gives the number and length of the newest segment. Without it, a log whose end was deleted or cut off
-//! looks like a shorter log.
+//! The head marker: an empty file whose name gives the number and length of the newest segment. Without it, a log whose end was deleted or
+//! truncated would look like a shorter log.
 //!
-//! It is renamed after the segment's first sync and need not be durable itself: an outdated name only proves less. So it does
-//! no harm that older versions leave it as it is.
+//! It is renamed after the segment's first sync and need not be durable itself, because an outdated name only proves less. So it does no
+//! harm that older versions do not update it.
 //!
-//! Before the first segment its name is `empty.head`, which older versions pass over. That tells a new log from one that is lost.
+//! Before the first segment its name is `empty.head`, which older versions ignore. That distinguishes a new log from a lost one.
 
 use std::fs::{self, File};
 use std::io;
@@ -27,7 +27,7 @@ pub fn create_empty(path: &Path) -> io::Result<()> {
         .try_for_each(|directory| File::open(directory)?.sync_all())
 }
 
-/// Whether the directory `path` has neither a segment nor the name of one.
+/// Returns whether the directory `path` has neither a segment nor a head marker that names one.
 pub fn is_unused(path: &Path) -> bool {
     let names = Directory::read_only(path.to_owned()).names();
     names.is_ok_and(|names| {

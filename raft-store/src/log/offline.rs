@@ -1,4 +1,5 @@
-//! The log without Raft: read before a start, a restore or `--force-new-cluster`, and created for a member of the new cluster.
+//! Offline access to the log, without Raft: reading it before a start, a restore or `--force-new-cluster`, and creating it for a member of
+//! the new cluster.
 
 use std::io;
 use std::path::Path;
@@ -20,10 +21,10 @@ use crate::limits;
 use crate::planted::{Bug, planted};
 use crate::raft::{Entry, LogId, Vote};
 
-/// A log as far as it can be read. Nothing is written to it.
+/// A read-only view of a log, up to the first record that cannot be read.
 pub struct Offline {
     pub log: LogHandle,
-    /// Why the rest cannot be read.
+    /// The damage that keeps the rest of the log from being read, if any.
     damage: Option<Damage>,
 }
 
@@ -32,7 +33,7 @@ const ENTRIES_AT_ONCE: u64 = 64;
 const MISSING: &str = "its segments are missing";
 
 impl LogStorage {
-    /// Begins the log of a member whose state already holds everything up to `applied`, as its only content.
+    /// Creates the log of a member whose state already holds everything up to `applied`. That position is the log's only content.
     pub fn found(path: &Path, member: u64, applied: LogId) -> Result<(), OpenError> {
         let records = vec![
             Record::Purged(applied),
@@ -42,7 +43,7 @@ impl LogStorage {
         Self::create(path, member, records)
     }
 
-    /// Begins an empty log that follows no leader before that of `vote`.
+    /// Creates an empty log with `vote`, so that the member follows no leader older than that vote's.
     pub fn begin_with_vote(path: &Path, member: u64, vote: Vote) -> Result<(), OpenError> {
         Self::create(path, member, vec![Record::Vote(vote)])
     }
@@ -68,7 +69,7 @@ impl LogStorage {
 }
 
 impl Offline {
-    /// Reads the log of `member`. Fails only for another cause than damage.
+    /// Reads the log of `member`. Damage is recorded in the result, and only other causes make this fail.
     pub fn read(path: &Path, member: u64) -> Result<Self, OpenError> {
         let (directory, mut state) = (Directory::read_only(path.to_owned()), State::default());
         let read = if path.try_exists().map_err(OpenError::Log)? {
@@ -92,12 +93,12 @@ impl Offline {
         self.log.shared.state.lock().committed
     }
 
-    /// Whether the directory exists, with neither a segment nor the name of one.
+    /// Returns whether the directory exists, and has neither a segment nor a head marker that names one.
     pub fn is_unused(&self) -> bool {
         is_unused(self.log.directory.path())
     }
 
-    /// Why the log is damaged, or does not continue a state that has `applied` this entry.
+    /// Returns the damage if the log is damaged, or if it does not continue a state whose last applied entry is `applied`.
     pub fn damage(&self, applied: Option<LogId>) -> Option<Damage> {
         let (state, directory) = (self.log.shared.state.lock(), &self.log.directory);
         let is_empty = state.vote.is_none() && state.last.is_none();

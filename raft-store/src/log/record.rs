@@ -1,8 +1,8 @@
-//! One record of the log: header, checksum, payload, padded to eight bytes.
+//! One record of the log: header, checksum and payload, padded to eight bytes.
 //!
-//! The checksum is seeded with the segment's number, so that what an earlier life left in a reused file never passes
-//! as a record. `synced` says how much of the segment was durable when the record was written: a valid record that
-//! knows of a damaged offset as durable proves corruption, where otherwise the damage is a torn tail.
+//! The checksum is seeded with the segment's number, so that old data in a reused file never passes as a record. `synced` says how much of
+//! the segment was durable when the record was written. If a valid record shows that a damaged offset was durable, the damage is
+//! corruption; otherwise it is a torn tail.
 
 use bytes::Bytes;
 
@@ -13,25 +13,25 @@ use crate::raft::{Entry, LogId, Payload, Vote};
 
 pub const HEADER: usize = 24;
 const ALIGN: usize = 8;
-/// Also the format version of the framing.
+/// The magic number at the start of each record, which is also the format version of the framing.
 const MAGIC: u32 = 0x3152_4c58;
 const FORMAT: u8 = 1;
 
-/// What a record says.
+/// The content of a log record.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Record {
-    /// First in a segment.
+    /// The first record in a segment.
     Opened {
         member: u64,
     },
     Entry(Entry),
     Vote(Vote),
     Committed(Option<LogId>),
-    /// Entries after this one are void.
+    /// The entries after this log id were truncated.
     TruncatedAfter(Option<LogId>),
-    /// Entries up to this one are gone.
+    /// The entries up to this log id were purged.
     Purged(LogId),
-    /// Last in a segment: the log goes on in the next one.
+    /// The last record in a segment: the log continues in the next segment.
     Closed,
 }
 
@@ -133,7 +133,7 @@ pub struct Framed {
     format: u8,
     pub synced: u64,
     payload: Bytes,
-    /// With header and padding.
+    /// The record's length, including its header and padding.
     pub len: usize,
 }
 
@@ -166,7 +166,7 @@ impl Framed {
     }
 }
 
-/// The first valid record at or after `offset`.
+/// Returns all valid records at or after `offset`.
 pub fn find_valid(segment_bytes: &Bytes, offset: usize, segment: u64) -> Vec<Framed> {
     let magic = MAGIC.to_le_bytes();
     let mut found = Vec::new();
@@ -188,7 +188,7 @@ pub fn is_record(magic: [u8; 4]) -> bool {
     magic == MAGIC.to_le_bytes()
 }
 
-/// Decodes arbitrary bytes as the payload of each kind of record, and as a framed record; whether they were any.
+/// Decodes arbitrary bytes as the payload of each kind of record, and as a framed record. Returns whether any decoding succeeded.
 pub fn decode_foreign(data: &Bytes) -> bool {
     let mut taken = false;
     for kind in 0..9 {

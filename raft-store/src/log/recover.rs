@@ -1,4 +1,4 @@
-//! What a start finds in the log: reads every segment, cuts a torn tail, names corruption by file and offset.
+//! Log recovery at a start: reads every segment, truncates a torn tail, and reports corruption by file and offset.
 
 use bytes::Bytes;
 
@@ -11,22 +11,22 @@ use crate::damage::log_read_failed;
 /// The log as it was found.
 pub struct Recovered {
     pub state: State,
-    /// The segment to go on with, and where; none if a new one is due.
+    /// The segment to continue appending to and the offset in it, or `None` if a new segment is needed.
     pub active: Option<(Segment, u64)>,
     /// The number a new segment takes.
     pub next_number: u64,
     /// Segments on disk, ascending.
     pub segments: Vec<u64>,
-    /// Bytes cut from the end.
+    /// The number of bytes of a torn write that were truncated from the end of the log.
     pub torn_bytes: u64,
 }
 
 /// The newest segment, if it has no closing record.
 pub struct Tail {
     number: u64,
-    /// Where its valid records end.
+    /// The offset at which the segment's valid records end.
     offset: u64,
-    /// Bytes of a torn write behind them.
+    /// The number of bytes that a torn write left after the valid records.
     leftovers: u64,
 }
 
@@ -116,7 +116,7 @@ pub fn recover(directory: &Directory, member: u64) -> Result<Recovered, OpenErro
     Ok(found)
 }
 
-/// Ends a segment at the cut, so that what is behind can never be read as its continuation.
+/// Closes a segment at `offset`, so that the bytes after it can never be read as its continuation.
 fn close(segment: &Segment, offset: u64) -> std::io::Result<()> {
     use std::os::unix::fs::FileExt;
     let mut record = Vec::new();
@@ -134,7 +134,7 @@ fn corrupt(directory: &Directory, number: u64, offset: usize, reason: &str) -> O
     }
 }
 
-/// Goes through one segment.
+/// A scan over the records of one segment.
 struct Scan<'a> {
     directory: &'a Directory,
     number: u64,
@@ -145,7 +145,7 @@ struct Scan<'a> {
 }
 
 impl Scan<'_> {
-    /// Takes in records until one is not valid; whether the segment ended with its closing record.
+    /// Reads records until one is invalid. Returns whether the segment ended with its closing record.
     fn run(&mut self) -> Result<bool, OpenError> {
         while let Some(framed) = Framed::at(&self.bytes, self.offset, self.number) {
             let len = framed.len;
@@ -198,7 +198,8 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Looks behind the last valid record: bytes left over from a torn write, or proof of corruption.
+    /// Checks the data after the last valid record. Returns the number of bytes left by a torn write, or fails if the data proves
+    /// corruption.
     fn check_tail(&self) -> Result<u64, OpenError> {
         let leftovers = find_valid(&self.bytes, self.offset, self.number);
         if leftovers

@@ -57,7 +57,7 @@ async fn append(log: &mut LogStorage, term: u64, indexes: std::ops::Range<u64>) 
     flushed.await.unwrap().unwrap();
 }
 
-/// A log of three flushes after the vote: entries 0..3, 3..4, 4..8. Its one segment, without the empty rest.
+/// Writes a log with a vote and three flushes, of the entries 0..3, 3..4 and 4..8. Returns its only segment, without the empty rest.
 async fn sample(path: &Path) -> Vec<u8> {
     let mut log = open(path).unwrap();
     log.save_vote(&Vote::new_committed(1, MEMBER))
@@ -78,7 +78,7 @@ fn last_index(found: &super::recover::Recovered) -> Option<u64> {
 }
 
 #[tokio::test]
-async fn a_log_cut_at_any_byte_keeps_what_was_complete() {
+async fn log_truncated_at_any_byte_keeps_its_complete_records() {
     let dir = tempfile::tempdir().unwrap();
     let bytes = sample(&dir.path().join("whole")).await;
     let path = dir.path().join("cut");
@@ -100,7 +100,7 @@ async fn a_log_cut_at_any_byte_keeps_what_was_complete() {
 }
 
 #[tokio::test]
-async fn a_flipped_byte_is_a_torn_tail_or_named_as_corruption() {
+async fn flipped_byte_is_treated_as_a_torn_tail_or_reported_as_corruption() {
     let dir = tempfile::tempdir().unwrap();
     let bytes = sample(&dir.path().join("whole")).await;
     let path = dir.path().join("flipped");
@@ -193,7 +193,7 @@ async fn truncated_records_never_come_back() {
 }
 
 #[tokio::test]
-async fn truncation_purge_and_votes_survive() {
+async fn truncation_purge_and_votes_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
     let mut log = open(&path).unwrap();
@@ -225,10 +225,10 @@ async fn truncation_purge_and_votes_survive() {
     }
 }
 
-/// A segment begins with what was committed before it, not with what the entries behind that are about to commit: these
-/// may be torn, and others stand in their place.
+/// A segment begins with the commit position from before it, not with the one that its entries are about to establish, because those
+/// entries may be torn and replaced by others.
 #[tokio::test]
-async fn nothing_is_committed_that_a_tear_may_take_away() {
+async fn commit_index_never_covers_entries_that_a_torn_write_may_lose() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
     let mut log = open(&path).unwrap();
@@ -278,7 +278,7 @@ async fn nothing_is_committed_that_a_tear_may_take_away() {
 }
 
 #[tokio::test]
-async fn a_promised_vote_is_kept_once_and_never_takes_a_higher_ones_place() {
+async fn promised_vote_is_written_once_and_never_replaces_a_higher_vote() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
     let mut log = open(&path).unwrap();

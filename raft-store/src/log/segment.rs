@@ -18,7 +18,7 @@ use crate::limits;
 pub struct Segment {
     pub number: u64,
     pub file: File,
-    /// Its length, bytes: all of it is there from the start.
+    /// The segment's length in bytes, all of which is allocated from the start.
     pub capacity: u64,
 }
 
@@ -33,7 +33,7 @@ impl Segment {
 #[derive(Clone, Debug)]
 pub struct Directory {
     path: PathBuf,
-    /// Of an ordinary segment; one that must hold a larger record is larger.
+    /// The size of an ordinary segment in bytes. A segment that must hold a larger record is larger.
     segment_bytes: u64,
 }
 
@@ -57,7 +57,7 @@ impl Directory {
         }
     }
 
-    /// The directory as it is, for reading.
+    /// Opens the directory for reading, without changing it.
     pub fn read_only(path: PathBuf) -> Self {
         Self {
             path,
@@ -73,12 +73,12 @@ impl Directory {
         self.segment_bytes
     }
 
-    /// Where the next spare is made.
+    /// Returns the path at which the next spare segment is prepared.
     pub fn path_in_making(&self) -> PathBuf {
         self.path.join(IN_MAKING)
     }
 
-    /// The spare that was made is ready.
+    /// Marks the prepared spare segment as ready for use.
     pub fn adopt_spare(&self) -> io::Result<()> {
         fs::rename(self.path_in_making(), self.path.join(NEXT_SPARE))
     }
@@ -126,13 +126,14 @@ impl Directory {
         })
     }
 
-    /// Makes durable what the segment holds, and its name.
+    /// Makes the content and the directory entry of a segment durable.
     pub fn sync_segment(&self, number: u64) -> io::Result<()> {
         File::open(self.path_of(number))?.sync_all()?;
         self.sync()
     }
 
-    /// Creates segment `number` with capacity for at least `bytes`: from a spare file, or a short one, so that it is ready soon.
+    /// Creates segment `number` with capacity for at least `bytes`. It uses a spare file, or else creates a short segment, so that it is
+    /// ready soon.
     pub fn create(&self, number: u64, bytes: u64) -> io::Result<Segment> {
         let path = self.path_of(number);
         // The oldest, so that no purged entry stays on the disk for good.
@@ -188,7 +189,7 @@ impl Directory {
         self.sync()
     }
 
-    /// Gives up a purged segment: kept as a spare of ordinary size, or deleted.
+    /// Retires a purged segment: it is kept as a spare of ordinary size, or deleted.
     pub fn retire(&self, number: u64) -> io::Result<()> {
         let path = self.path_of(number);
         let ordinary = match fs::metadata(&path) {
@@ -208,7 +209,7 @@ impl Directory {
     }
 }
 
-/// Gives a file blocks for `bytes`.
+/// Allocates disk blocks for `bytes` bytes of a file.
 pub fn preallocate(file: &File, bytes: u64) -> io::Result<()> {
     use nix::fcntl::{FallocateFlags, fallocate};
     let len = i64::try_from(bytes).map_err(io::Error::other)?;
@@ -220,7 +221,7 @@ pub fn preallocate(file: &File, bytes: u64) -> io::Result<()> {
     }
 }
 
-/// The whole of a file.
+/// Reads a whole file.
 pub fn read_all(path: &Path) -> io::Result<Bytes> {
     fs::read(path).map(Bytes::from)
 }

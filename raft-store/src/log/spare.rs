@@ -1,5 +1,5 @@
-//! The next segment is made ready before it is needed, on a thread of its own: every block of it is written once. The
-//! first sync of a block that was only set aside makes the file system write, too, and takes twice as long.
+//! Prepares the next segment in advance on its own thread, by writing every block once. The first sync of a block that was only
+//! preallocated also makes the file system write, and takes twice as long.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -27,7 +27,7 @@ impl SpareMaker {
         }
     }
 
-    /// Begins to make one, unless there is one or one is being made. Returns at once.
+    /// Starts preparing a spare segment, unless one exists or is being prepared. Returns at once.
     pub fn wake(&mut self) {
         let busy = self.making.as_ref().is_some_and(|it| !it.is_finished());
         // Without one, segments are shorter: that is all.
@@ -74,7 +74,7 @@ impl Directory {
     }
 }
 
-/// Writes zeros to all of a new file, little by little; whether it came to the end.
+/// Fills a new file with zeros in small steps. Returns whether it finished before `stopping` was set.
 pub fn fill(file: &File, len: u64, stopping: &AtomicBool) -> io::Result<bool> {
     preallocate(file, len)?;
     let zeros = vec![0; limits::LOG_FILL_BYTES];
@@ -93,7 +93,7 @@ pub fn fill(file: &File, len: u64, stopping: &AtomicBool) -> io::Result<bool> {
     Ok(true)
 }
 
-/// The log is written past the page cache: what it holds of the file is of no use.
+/// Drops the file's pages from the page cache. They are of no use, because the log's writes bypass that cache.
 fn forget_pages(file: &File) {
     use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
     // A hint, and no more.

@@ -22,7 +22,7 @@ pub struct State {
     pub last: Option<LogId>,
     /// Index of `positions[0]`.
     first: u64,
-    /// Of the entries that were written.
+    /// The positions on disk of the entries that have been written.
     positions: VecDeque<Position>,
     /// Index of `cached[0]`; every entry not yet written is cached.
     cached_from: u64,
@@ -54,7 +54,7 @@ impl State {
         self.first + self.positions.len() as u64
     }
 
-    /// Drops the oldest written entries from the cache while it is too large.
+    /// Evicts the oldest written entries while the cache is too large.
     pub fn evict(&mut self) {
         while self.cached_bytes > limits::LOG_CACHE_BYTES && self.cached_from < self.unwritten() {
             let Some((_, bytes)) = self.cached.pop_front() else {
@@ -65,7 +65,7 @@ impl State {
         }
     }
 
-    /// Voids entries after `last` in memory; the positions follow when the record is written.
+    /// Truncates the entries after `last` in memory. Their positions are updated when the truncation record is written.
     pub fn truncate_after(&mut self, last: Option<LogId>) {
         let keep_until = last.map_or(0, |last| last.index + 1);
         while let Some((entry, bytes)) = self.cached.back()
@@ -119,7 +119,7 @@ impl State {
         (self.first + count as u64).checked_sub(1)
     }
 
-    /// Where a read of `start..end` ends so that it takes at most `bytes`, or one entry.
+    /// Returns the index at which a read of `start..end` must stop to return at most `bytes`, but at least one entry.
     pub fn end_within(&self, start: u64, end: u64, bytes: usize) -> u64 {
         let mut left = bytes;
         for index in start..end {

@@ -36,7 +36,7 @@ pub struct LogStorage {
     shared: Arc<Shared>,
     directory: Directory,
     thread: Option<std::thread::JoinHandle<()>>,
-    /// Cleared before an entry that gives the cluster a second voter is written.
+    /// Whether this member is the only voter. It is cleared before an entry that adds a second voter is written.
     sole_voter: Arc<AtomicBool>,
 }
 
@@ -96,7 +96,7 @@ impl LogStorage {
         })
     }
 
-    /// From now on a full disk makes the log wait, not end the process.
+    /// Makes the log wait for space on a full disk from now on, instead of ending the process.
     pub fn wait_for_space_on(&self, disk: Arc<Disk>) {
         self.shared.disk.get_or_init(|| disk);
     }
@@ -105,7 +105,8 @@ impl LogStorage {
         self.shared.enqueue(records, waiter);
     }
 
-    /// Up to which entry the log may be purged: what is kept is for members that were away for a while.
+    /// Returns a function that gives the index up to which the log may be purged. Later entries are retained for members that were offline
+    /// for a while.
     pub fn purgeable(&self) -> Arc<dyn Fn() -> Option<u64> + Send + Sync> {
         let (shared, sole_voter) = (self.shared.clone(), self.sole_voter.clone());
         Arc::new(move || {

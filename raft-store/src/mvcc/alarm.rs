@@ -1,6 +1,6 @@
-//! Alarms: replicated facts about a member that change what the cluster takes, until someone takes them back.
+//! Alarms: replicated facts about a member that restrict which requests the cluster accepts, until they are cleared.
 //!
-//! `NOSPACE` of any member refuses writes that need space, `CORRUPT` everything. They are rows of `meta`.
+//! `NOSPACE` on any member rejects writes that need space, and `CORRUPT` rejects everything. Alarms are stored as rows of `meta`.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3alarm`.
 
@@ -13,10 +13,11 @@ use crate::{Alarm, AlarmKind, Error, RequestOp, TxnRequest};
 
 const PREFIX: &[u8] = b"alarm/";
 
-/// The alarms that are on.
+/// The active alarms.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Alarms {
-    /// With whether a member takes it back itself once the cause is gone: versions before 0.3 raise such alarms for a low disk.
+    /// The active alarms, each with whether the member clears it by itself once the cause is gone. Versions before 0.3 raise such alarms
+    /// for a low disk.
     on: BTreeMap<(AlarmKind, u64), bool>,
 }
 
@@ -34,7 +35,7 @@ impl Alarms {
         Ok(Self { on })
     }
 
-    /// Activates an alarm. One that an operator must disarm stays so.
+    /// Activates an alarm. An alarm that an operator must disarm never becomes automatic.
     pub fn activate(&mut self, writes: &mut WriteSet, alarm: Alarm, automatic: bool) {
         let now = self
             .on
@@ -63,7 +64,7 @@ impl Alarms {
         self.on.keys().map(alarm).collect()
     }
 
-    /// Whether the member raised the alarm and takes it back itself; `None` if it is off.
+    /// Returns whether the member raised the alarm and clears it by itself, or `None` if the alarm is not active.
     pub fn is_automatic(&self, alarm: Alarm) -> Option<bool> {
         self.on.get(&(alarm.kind, alarm.member_id)).copied()
     }
@@ -155,7 +156,7 @@ mod tests {
     use crate::mvcc::engine::MemoryEngine;
 
     #[test]
-    fn alarms_are_kept_and_an_operators_stays() {
+    fn alarms_persist_and_only_an_operator_clears_a_manual_alarm() {
         let (mut engine, mut writes) = (MemoryEngine::default(), WriteSet::default());
         let no_space = Alarm {
             member_id: 9,
@@ -189,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn without_space_only_what_needs_some_is_refused() {
+    fn nospace_alarm_rejects_only_commands_that_need_space() {
         let mut alarms = Alarms::default();
         let alarm = Alarm {
             member_id: 1,

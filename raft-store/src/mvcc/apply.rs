@@ -1,4 +1,4 @@
-//! Apply: one committed command after the other, each to a response, changes, events and lease effects.
+//! Applies committed commands in order. Each produces a response, changes, events and lease effects.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/apply`.
 
@@ -29,18 +29,18 @@ pub struct Mvcc {
     pub auth: Arc<AuthRows>,
 }
 
-/// What applying did besides changing rows.
+/// The effects of applying commands, apart from changed rows.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// In order; a revision's events are together.
+    /// The watch events, in order. The events of one revision are adjacent.
     pub events: Vec<Arc<Event>>,
     pub leases: Vec<LeaseEffect>,
     pub tokens: Vec<AuthToken>,
-    /// The floor moved.
+    /// Whether the compaction floor moved.
     pub compacted: bool,
 }
 
-/// Whether somebody waits for what was read. A follower, or a member that replays its log, skips the reads.
+/// Whether a caller is waiting for the results of a command's reads. A follower, or a member that replays its log, skips the reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Respond {
     Wanted,
@@ -238,7 +238,7 @@ impl Mvcc {
         })
     }
 
-    /// Ends a lease; its keys go in one revision, in order.
+    /// Revokes a lease, and deletes its keys in order, in one revision.
     fn revoke(
         &mut self,
         view: &mut Overlay<'_>,

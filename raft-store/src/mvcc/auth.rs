@@ -12,36 +12,37 @@ use crate::Error;
 use crate::codec::{DecodeError, Reader, put_bytes, put_u64};
 use crate::command::Command;
 
-/// In `meta`: the version and the switch; behind `ROWS`, the rows.
+/// The key in `meta` that stores the auth version and whether auth is enabled. The auth rows are stored under the prefix `ROWS`.
 const HEAD: &[u8] = b"auth";
 const ROWS: &[u8] = b"auth/";
 const ROWS_END: &[u8] = b"auth0";
-/// In place of a version: the caller needs no authorization.
+/// A placeholder for an auth version, which means that the caller needs no authorization.
 pub const TRUSTED: u64 = u64::MAX;
-/// The format of data directories and snapshots that have such rows. Releases that would serve them to anybody cannot open it.
+/// The format version of data directories and snapshots that have auth rows. Releases that would serve the data without authorization
+/// cannot open this format.
 pub const AUTH_FORMAT: u32 = 2;
 
-/// One version of the rows.
+/// One version of the auth rows, which hold the users and roles.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AuthRows {
-    /// Grows with every change; 0 in a store that never had any.
+    /// The version of the auth rows. It grows with every change, and is 0 in a store that never had any.
     pub version: u64,
     /// Whether requests need authorization.
     pub enabled: bool,
     pub rows: BTreeMap<Bytes, Bytes>,
 }
 
-/// From one version to the next.
+/// A change of the auth rows from one version to the next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthChange {
     pub from_version: u64,
     pub enabled: bool,
-    /// None deletes a row.
+    /// The changed rows. A value of `None` deletes the row.
     pub rows: Vec<(Bytes, Option<Bytes>)>,
 }
 
-/// A token that one member has issued, for the memory of all.
+/// An auth token that one member has issued, replicated so that all members keep it in memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthToken {
     pub digest: Bytes,
@@ -100,13 +101,14 @@ impl AuthRows {
         }
     }
 
-    /// Whether what was authorized by `version` still is.
+    /// Fails unless a request that was authorized by `version` of the auth rows is still authorized.
     pub(crate) fn check(&self, version: u64) -> Result<(), Error> {
         let holds = !self.enabled || version == self.version || version == TRUSTED;
         holds.then_some(()).ok_or(Error::Fenced)
     }
 
-    /// The command to apply. One without a version comes from a member that knew of no rows.
+    /// Checks a command's authorization, and returns the command to apply. A command without an auth version comes from a member that knew
+    /// of no auth rows.
     pub(crate) fn admit(&self, command: Command) -> Result<Command, Error> {
         match command {
             Command::Authorized { version, command } => self.check(version).map(|()| *command),

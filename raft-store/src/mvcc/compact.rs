@@ -1,7 +1,7 @@
-//! Cleaning up behind the floor, step by step, in the background of the writes.
+//! Removes the history below the compaction floor, in small steps in the background.
 //!
-//! Every change names the version it replaced, so a step looks only at the changes between the old floor and the
-//! new one, never at the keys. It only removes what no reader above the floor can see, so it need not be replicated.
+//! Every change names the version that it replaced, so a step reads only the changes between the old floor and the new one, never the keys.
+//! It removes only what no reader above the floor can see, so it need not be replicated.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/mvcc/kvstore_compaction.go`.
 
@@ -14,14 +14,14 @@ use bytes::Bytes;
 
 const CLEANED: &[u8] = b"cleaned";
 
-/// How far cleaning has come.
+/// The progress of the cleanup after compactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cleaned {
-    /// The floor that is completely cleaned up.
+    /// The compaction floor up to which the cleanup is complete.
     floor: i64,
-    /// Within the next floor: the last change looked at.
+    /// The last change that was examined in the cleanup towards the next floor.
     at: Revision,
-    /// The floor being worked on; 0 if none.
+    /// The compaction floor that is being cleaned up to, or 0 if there is none.
     target: i64,
 }
 
@@ -44,7 +44,7 @@ impl Cleaned {
         decode().map_err(EngineError::damaged(Family::Meta))
     }
 
-    /// Whether everything below `floor` is gone.
+    /// Returns whether the cleanup is complete up to the compaction floor `floor`.
     pub fn has_reached(&self, floor: i64) -> bool {
         self.floor >= floor
     }
@@ -59,7 +59,8 @@ impl Cleaned {
     }
 }
 
-/// Plans the removal of at most `limit` changes' leftovers. Commit `writes` and call again until the floor is reached.
+/// Adds to `writes` the removal of the versions that at most `limit` changes have made obsolete. Commit `writes` and call again until the
+/// floor is reached.
 pub fn step(
     view: &dyn Read,
     cleaned: Cleaned,

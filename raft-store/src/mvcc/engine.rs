@@ -1,6 +1,7 @@
-//! What the deterministic core asks of a storage engine: ordered byte maps, read by snapshot, written by batch.
+//! The interface that the deterministic core requires of a storage engine: ordered byte maps, read through snapshots and written in
+//! batches.
 //!
-//! RocksDB implements it in production; [`MemoryEngine`] in tests and simulation. Must not know: revisions.
+//! RocksDB implements it in production, and [`MemoryEngine`] in tests and simulation. This module must not know revisions.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -16,7 +17,7 @@ use crate::disk::WriteError;
 pub enum Family {
     /// Key → newest state.
     Current,
-    /// Key and revision, newest first → version: deletions, and some of the others.
+    /// Maps a key and a revision, newest first, to a version of the key. It holds every deletion, and some of the other versions.
     Kv,
     /// Revision and sub-revision → change.
     Rev,
@@ -80,7 +81,7 @@ impl WriteError for EngineError {
 }
 
 impl EngineError {
-    /// None if the stored data is not the cause.
+    /// Returns the damage that caused this error, or `None` if the stored data is not the cause.
     pub fn damage(&self) -> Option<Damage> {
         match self {
             Self::Io(_) | Self::DiskFull(_) => None,
@@ -100,14 +101,14 @@ impl EngineError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     Next,
-    /// Go on at the first row not below this key.
+    /// Continue at the first row whose key is not less than this one.
     Seek(Vec<u8>),
     Stop,
 }
 
 pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<Step, EngineError> + 'a;
 
-/// A consistent view.
+/// A consistent read view of a storage engine.
 pub trait Read {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
@@ -121,7 +122,7 @@ pub trait Read {
     ) -> Result<(), EngineError>;
 }
 
-/// Changes of all families, the newest of each key: one atomic batch.
+/// An atomic batch of changes to all column families, which keeps the newest change of each key.
 #[derive(Debug, Default)]
 pub struct WriteSet {
     families: [BTreeMap<Bytes, Option<Bytes>>; Family::ALL.len()],
@@ -181,7 +182,7 @@ impl Read for Overlay<'_> {
 }
 
 impl Overlay<'_> {
-    /// Merges changes and base from `start` on; returns where to go on if the visitor asked to seek.
+    /// Scans the merged changes and base view from `start` on. Returns the key to continue at if the visitor asked to seek.
     fn scan_until_seek(
         &self,
         family: Family,
@@ -251,7 +252,7 @@ pub struct MemoryEngine {
 
 #[cfg(test)]
 impl MemoryEngine {
-    /// Takes over a batch and leaves it empty.
+    /// Applies a batch of writes, and leaves the batch empty.
     pub fn commit(&mut self, writes: &mut WriteSet) {
         for (rows, changes) in self.families.iter_mut().zip(&mut writes.families) {
             for (key, change) in std::mem::take(changes) {

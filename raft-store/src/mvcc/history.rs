@@ -1,8 +1,8 @@
-//! Keys as they were at an older revision.
+//! Reads keys as they were at an older revision.
 //!
-//! `current` says what has not changed since. The rest is found backwards, from change to change: each names the one
-//! that it replaced. `kv` marks every deletion, and one version of each key in [`VERSIONS_PER_MARK`], so that the way is
-//! short. Must not know requests.
+//! `current` holds the keys that have not changed since. The others are found by walking backwards through their changes, each of which
+//! names the change that it replaced. `kv` marks every deletion, and one in every [`VERSIONS_PER_MARK`] versions of each key, so that the
+//! walk is short. This module must not know requests.
 
 use super::engine::{EngineError, Family, Read, Step};
 use super::keys::{self, Revision};
@@ -10,10 +10,10 @@ use super::range::change;
 use super::record::{Change, Current, Version};
 use crate::codec::DecodeError;
 
-/// Versions of a key of which one is marked: a reader of the past steps over fewer changes than that.
+/// One in this many versions of a key is marked in `kv`, so a historical read steps over fewer changes than that.
 pub const VERSIONS_PER_MARK: i64 = if cfg!(test) { 3 } else { 16 };
 
-/// Marks that wait for the scan of `current` to come by.
+/// The maximum number of marked keys that are read ahead of the scan of `current`.
 const MARKS_AHEAD: usize = if cfg!(test) { 2 } else { 1_000 };
 
 /// Rows of one key that a scan steps over before it seeks.
@@ -24,18 +24,18 @@ pub fn is_marked(version: i64) -> bool {
     version % VERSIONS_PER_MARK == 0
 }
 
-/// What a key was at a revision.
+/// The state of a key at a past revision.
 #[derive(Debug)]
 pub enum Past<'a> {
-    /// What it is: its `current` row.
+    /// The key has not changed since, and this is its `current` row.
     Still(&'a [u8]),
-    /// Something else: what this change, or one before it in the same life of the key, replaced.
+    /// The key has changed since. Its past state is the one replaced by this change, or by an earlier change since the key was created.
     Before(Revision),
 }
 
 pub type VisitPast<'a> = dyn FnMut(&[u8], Past<'_>) -> Result<(), EngineError> + 'a;
 
-/// Visits the keys in `[start, end)` that were there at `revision`, in order; no end means all.
+/// Visits the keys in `[start, end)` that existed at `revision`, in order. An `end` of `None` means no upper bound.
 pub fn scan(
     view: &dyn Read,
     start: &[u8],
@@ -71,7 +71,8 @@ pub fn scan(
     })
 }
 
-/// Whether the life of the key that the change at `later` belongs to had begun at `revision`.
+/// Returns whether the key that was changed at `later` had already been created at `revision`, counting only the creation that this change
+/// follows.
 fn lived(view: &dyn Read, later: Revision, revision: i64) -> Result<bool, EngineError> {
     let mut later = held(view, later)?;
     if later.deleted {
@@ -83,7 +84,7 @@ fn lived(view: &dyn Read, later: Revision, revision: i64) -> Result<bool, Engine
     Ok(later.create_revision <= revision)
 }
 
-/// The newest change not above `revision` in the life of a key that goes on to the change at `later`.
+/// Walks back from the change at `later`, and returns the newest change of the same key that is not above `revision`.
 pub fn before(
     view: &dyn Read,
     later: Revision,
@@ -101,8 +102,7 @@ pub fn before(
     }
 }
 
-/// Visits every change that history holds of every key, key by key, newest first, until the visitor has seen enough of
-/// a key.
+/// Visits every change that the history holds, key by key and newest first. The visitor can skip the remaining changes of a key.
 pub fn changes(
     view: &dyn Read,
     visit: &mut dyn FnMut(Revision, &Change) -> Result<bool, EngineError>,
@@ -143,11 +143,11 @@ struct Mark {
     deleted: bool,
 }
 
-/// A key with its `current` row, and what was kept of its marks, newest first.
+/// A visitor that receives a key, its `current` row, and its retained marks, newest first.
 type VisitKey<'a> = dyn FnMut(&[u8], Option<&[u8]>, &[Mark]) -> Result<(), EngineError> + 'a;
 
-/// Visits the keys in `[start, end)` that are there or have marks that are kept, in order. `keep` is shown the marks of
-/// a key, newest first, until it wants no older ones.
+/// Visits, in order, the keys in `[start, end)` that exist or have retained marks. `keep` receives the marks of each key, newest first, and
+/// retains those that it needs, until it returns false.
 fn each_key(
     view: &dyn Read,
     start: &[u8],
@@ -186,7 +186,7 @@ fn each_key(
 
 type Marked = Vec<(Vec<u8>, Vec<Mark>)>;
 
-/// The first keys in `[start, end)` that have marks that are kept.
+/// Returns the first keys in `[start, end)` that have marks that `keep` retains.
 fn marked_keys(
     view: &dyn Read,
     start: &[u8],

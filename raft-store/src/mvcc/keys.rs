@@ -22,7 +22,7 @@ impl fmt::Display for Revision {
 
 const END: [u8; 2] = [0, 1];
 
-/// Escaped key without its end mark: a bound for ranges over `kv`.
+/// Escapes a key without appending the terminator. The result is a bound for ranges over `kv`.
 pub fn escape(key: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(key.len() + 10);
     if memchr_zero(key) {
@@ -50,7 +50,7 @@ pub fn version_key(key: &[u8], main: i64) -> Vec<u8> {
     out
 }
 
-/// A bound behind every version of an escaped key.
+/// Returns a bound that sorts after every version of an escaped key.
 pub fn after_versions(escaped: &[u8]) -> Vec<u8> {
     [escaped, &[0, 2]].concat()
 }
@@ -97,19 +97,19 @@ pub fn parse_revision_key(raw: &[u8]) -> Option<Revision> {
     Some(Revision { main, sub })
 }
 
-/// `leases`: the row of the lease itself.
+/// Returns the key of a lease's own row in `leases`.
 pub fn lease_key(id: i64) -> [u8; 9] {
     tagged(b'L', id)
 }
 
-/// `leases`: the row that says `key` is attached to the lease.
+/// Returns the key of the row in `leases` that attaches `key` to the lease.
 pub fn attachment_key(id: i64, key: &[u8]) -> Vec<u8> {
     let mut out = tagged(b'K', id).to_vec();
     out.extend_from_slice(key);
     out
 }
 
-/// `leases`: the prefix of a lease's attachments.
+/// Returns the prefix of the rows in `leases` that attach keys to the lease.
 pub fn attachments(id: i64) -> [u8; 9] {
     tagged(b'K', id)
 }
@@ -154,7 +154,7 @@ mod tests {
         }
 
         #[test]
-        fn escaped_bounds_hold(a in key(), bound in key(), x in 0..9i64) {
+        fn escaped_range_bounds_preserve_the_order_of_keys(a in key(), bound in key(), x in 0..9i64) {
             prop_assert_eq!(version_key(&a, x) < escape(&bound), a < bound);
             prop_assert_eq!(version_key(&a, x) < after_versions(&escape(&bound)), a <= bound);
         }

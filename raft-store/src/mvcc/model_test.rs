@@ -1,4 +1,4 @@
-//! The core against a simple model: whole states kept per revision, every request answered by looking through them.
+//! Tests the MVCC core against a simple model, which keeps the whole state of each revision and answers every request by searching it.
 
 use std::collections::BTreeMap;
 
@@ -269,7 +269,7 @@ impl Member {
         self.engine.commit(&mut self.writes);
     }
 
-    /// Cleans up behind the floor, in tiny steps.
+    /// Cleans up the history below the compaction floor, in tiny steps.
     fn clean(&mut self) {
         let mut at = Cleaned::load(&self.engine).unwrap();
         while !at.has_reached(self.mvcc.horizon.compacted) {
@@ -295,7 +295,7 @@ impl Member {
     }
 }
 
-/// Of a part of the keys the same must be read as of all.
+/// Asserts that reading a subrange of the keys gives the same results as the corresponding part of reading all keys.
 fn check_parts(member: &Member, revision: i64, all: &Result<RangeResponse, Error>) {
     let Ok(all) = all else {
         return;
@@ -347,7 +347,7 @@ fn check_reads(member: &Member, model: &Model) {
     }
 }
 
-/// Events must lead from each state to the next.
+/// Asserts that the events transform each of the model's states into the next.
 fn check_events(events: &[std::sync::Arc<Event>], model: &Model) {
     let mut state = model.at(1).clone();
     let mut at = 1;
@@ -373,7 +373,7 @@ fn check_events(events: &[std::sync::Arc<Event>], model: &Model) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
     #[test]
-    fn the_core_does_what_the_model_does(
+    fn mvcc_core_behaves_like_the_reference_model(
         commands in proptest::collection::vec((command(), any::<bool>(), any::<bool>()), 1..40)
     ) {
         let mut model = Model { states: vec![State::new()], leases: BTreeMap::new(), compacted: 0 };
@@ -422,7 +422,7 @@ proptest! {
     }
 
     #[test]
-    fn foreign_bytes_do_not_panic(raw: Vec<u8>) {
+    fn decoding_arbitrary_bytes_as_a_batch_does_not_panic(raw: Vec<u8>) {
         let mut framed = vec![1; 17];
         framed.extend(&raw);
         let _ = Batch::decode(raw.into());

@@ -26,7 +26,8 @@ pub fn range(
     range_within(view, horizon, request, &mut ReadBudget::default())
 }
 
-/// As [`range`], but refused with `AnswerTooLarge` as soon as it takes more than is left; what it took is taken off.
+/// Executes a range request like [`range`], but fails with `AnswerTooLarge` as soon as it exceeds the budget `left`. Its cost is deducted
+/// from `left`.
 pub fn range_within(
     view: &dyn Read,
     horizon: RevisionBounds,
@@ -39,7 +40,7 @@ pub fn range_within(
     Ok(found.into_response(horizon.revision, request))
 }
 
-/// Takes off what is `left` as much as [`range_within`] would, without keeping any of it.
+/// Deducts from the budget `left` as much as [`range_within`] would, without keeping any results.
 pub fn measure(
     view: &dyn Read,
     horizon: RevisionBounds,
@@ -52,7 +53,7 @@ pub fn measure(
     scan(view, horizon, request, found, left).map(drop)
 }
 
-/// Whether the response is nothing but what the range holds now, in order.
+/// Returns whether the response is simply the current content of the range, in key order.
 pub fn is_plain(horizon: RevisionBounds, request: &RangeRequest) -> bool {
     request.range.end != RangeEnd::Single
         && !is_historical(horizon, request)
@@ -63,7 +64,8 @@ pub fn is_plain(horizon: RevisionBounds, request: &RangeRequest) -> bool {
         && request.sort_order != SortOrder::Descend
 }
 
-/// The first keys of a plain range, up to the one with which they pass a size; and where the rest begins, if there may be one.
+/// Reads the first keys of a plain range, up to the key with which they exceed `bytes`. Also returns the key at which the rest begins, if
+/// there may be more.
 pub fn piece(
     view: &dyn Read,
     request: &RangeRequest,
@@ -98,7 +100,8 @@ fn scan(
     }
 }
 
-/// As [`range`], from rows that are known; none if not all of them are, if they are many, or history is asked for.
+/// Executes a range request like [`range`], but from the row cache. Returns `None` if not all rows are cached, if there are many, or if the
+/// request reads history.
 pub fn known_range(
     rows: &mut Rows,
     horizon: RevisionBounds,
@@ -133,11 +136,11 @@ pub fn known_range(
 /// The rows that a request asks for, as they are in the engine.
 pub enum PrefetchedRows {
     One(Option<Bytes>),
-    /// In order, with their keys.
+    /// Several rows with their keys, in key order.
     Many(Vec<(Bytes, Bytes)>),
 }
 
-/// Reads what [`range`] would; none if it is much, or history is asked for.
+/// Reads the rows that [`range`] would read. Returns `None` if they are too much data, or if the request reads history.
 pub fn read_few(
     view: &dyn Read,
     horizon: RevisionBounds,
@@ -167,7 +170,7 @@ pub fn read_few(
 }
 
 impl PrefetchedRows {
-    /// The response to the request that it was read for.
+    /// Builds the response to the request that these rows were read for.
     pub fn respond(
         &self,
         horizon: RevisionBounds,
@@ -189,7 +192,7 @@ impl PrefetchedRows {
         Ok(found.into_response(horizon.revision, request))
     }
 
-    /// Keeps them for the next who asks, if they are wanted. `rows` must be of the view that they were read from.
+    /// Adds these rows to the row cache, if the cache admits them. `rows` must belong to the view that they were read from.
     pub fn keep(&self, rows: &mut Rows, request: &RangeRequest) {
         let (start, end) = bounds(&request.range);
         let size = match self {
@@ -213,7 +216,7 @@ fn is_historical(horizon: RevisionBounds, request: &RangeRequest) -> bool {
     request.revision > 0 && request.revision < horizon.revision
 }
 
-/// Refuses revisions the store does not hold (yet or any more).
+/// Rejects a revision that the store does not hold yet, or no longer holds.
 pub fn check_revision(horizon: RevisionBounds, revision: i64) -> Result<(), Error> {
     if revision > horizon.revision {
         return Err(Error::FutureRevision {
@@ -259,18 +262,18 @@ pub fn bounds(range: &KeyRange) -> (Vec<u8>, Option<Vec<u8>>) {
     (start, end)
 }
 
-/// Collects what a scan meets: counts all, keeps what the response needs.
+/// Collects the results of a scan: it counts all keys, and keeps those that the response needs.
 struct Collector {
     /// An arena for keys and values: one allocation for many.
     room: BytesMut,
     kvs: Vec<KeyValue>,
     count: i64,
-    /// Keep at most this many (one more than the limit, to know that there is more).
+    /// The maximum number of keys to keep. It is one more than the request's limit, to detect that there are more.
     keep: usize,
     values: bool,
-    /// Whether they are kept, or only counted.
+    /// Whether the keys are kept, or only counted.
     copies: bool,
-    /// What a scan may still meet and keep.
+    /// The remaining budget for the bytes that the scan reads and keeps.
     left: ReadBudget,
 }
 
@@ -297,13 +300,13 @@ impl Collector {
         }
     }
 
-    /// Counts one key; whether its content is wanted.
+    /// Counts one key, and returns whether its content is needed.
     fn count(&mut self) -> bool {
         self.count += 1;
         self.kvs.len() < self.keep
     }
 
-    /// Takes in a row that may be shared.
+    /// Adds a row whose buffer may be shared instead of copied.
     fn take(&mut self, key: &Bytes, row: &Bytes) -> Result<(), EngineError> {
         if self.count() {
             let (mut head, at) =

@@ -12,7 +12,7 @@ struct Member {
 }
 
 impl Member {
-    /// Three keys: a (2 writes), b, c.
+    /// Creates a member with three keys: `a`, which is written twice, `b` and `c`.
     fn new() -> Self {
         let engine = MemoryEngine::default();
         let mvcc = Mvcc::load(&engine).unwrap();
@@ -91,7 +91,7 @@ fn check(change: impl FnOnce(&mut RangeRequest), kvs: &str, more: bool, count: i
 }
 
 #[test]
-fn limits_and_filters() {
+fn range_applies_limits_and_filters() {
     check(|_| {}, "a=1 b=5 c=7", false, 3);
     check(|r| r.limit = 2, "a=1 b=5", true, 3);
     check(|r| r.limit = 3, "a=1 b=5 c=7", false, 3);
@@ -109,7 +109,7 @@ fn limits_and_filters() {
 }
 
 #[test]
-fn sorting() {
+fn range_sorts_by_the_requested_target_and_order() {
     let by_value = |r: &mut RangeRequest| r.sort_target = SortTarget::Value;
     check(
         |r| (r.sort_order, r.limit) = (SortOrder::Descend, 1),
@@ -147,7 +147,7 @@ fn compare(key: &'static str, op: CompareOp, target: CompareTarget) -> Compare {
 }
 
 #[test]
-fn comparisons() {
+fn transaction_comparisons_evaluate_as_specified() {
     use CompareOp::*;
     let check = |compare: Compare, expected: bool| {
         let request = TxnRequest {
@@ -180,7 +180,7 @@ fn comparisons() {
 }
 
 #[test]
-fn compares_see_the_state_before_and_reads_see_earlier_writes() {
+fn compares_see_the_state_before_the_txn_and_reads_see_its_earlier_writes() {
     let mut member = Member::new();
     let read = RequestOp::Range(RangeRequest {
         range: KeyRange::single("d"),
@@ -231,7 +231,7 @@ fn compares_see_the_state_before_and_reads_see_earlier_writes() {
 }
 
 #[test]
-fn nothing_fails_half_way() {
+fn failed_transaction_writes_nothing() {
     let check = |op: RequestOp, expected: Error| {
         let mut member = Member::new();
         let success = vec![RequestOp::Put(put("x", "1")), op];
@@ -279,7 +279,7 @@ fn nothing_fails_half_way() {
 }
 
 #[test]
-fn what_is_written_does_not_depend_on_the_response() {
+fn transaction_writes_take_effect_even_if_the_response_is_too_large_or_unwanted() {
     let value = limits::MAX_TXN_RESPONSE_BYTES / 64;
     let read = RequestOp::Range(RangeRequest {
         range: KeyRange::single("large"),

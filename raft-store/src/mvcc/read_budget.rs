@@ -1,20 +1,20 @@
-//! What the responses of one transaction may take: it can read the same keys any number of times.
+//! Limits the size of one transaction's responses, because a transaction can read the same keys any number of times.
 //!
-//! A member counts for itself, and only for callers that wait for the response: the state never depends on it.
+//! Each member counts for itself, and only for callers that wait for the response, so the state never depends on the budget.
 
 use crate::{KeyValue, limits};
 
-/// Bytes that may still be met and kept. The default is no limit.
+/// The remaining number of bytes that may be scanned, and that may be kept for the response. The default is no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadBudget {
-    /// Of the response.
+    /// The budget for the bytes that are kept in the response.
     keeps: usize,
-    /// Read on the way, wanted or not.
+    /// The budget for the bytes that are scanned, whether or not they are kept.
     meets: usize,
     exceeded: bool,
 }
 
-/// What a key takes in a response beside its name and value, bytes.
+/// The bytes that a key takes in a response in addition to its name and value.
 const OVERHEAD: usize = size_of::<KeyValue>();
 
 impl Default for ReadBudget {
@@ -28,7 +28,7 @@ impl Default for ReadBudget {
 }
 
 impl ReadBudget {
-    /// Of one piece of a range.
+    /// Returns the budget for one chunk of a long range.
     pub fn of_piece(bytes: usize) -> Self {
         Self {
             keeps: bytes,
@@ -36,7 +36,7 @@ impl ReadBudget {
         }
     }
 
-    /// Of a transaction that only reads.
+    /// Returns the budget for a read-only transaction.
     pub fn of_reads() -> Self {
         Self {
             keeps: limits::MAX_TXN_RESPONSE_BYTES,
@@ -44,7 +44,7 @@ impl ReadBudget {
         }
     }
 
-    /// Of one that also writes: all others wait while it reads.
+    /// Returns the budget for a transaction that also writes. All other writes wait while it reads.
     pub fn of_write() -> Self {
         Self {
             keeps: limits::MAX_TXN_RESPONSE_BYTES,
@@ -53,17 +53,17 @@ impl ReadBudget {
         }
     }
 
-    /// Something of so many bytes was read.
+    /// Charges `bytes` that were scanned to the budget.
     pub fn meet(&mut self, bytes: usize) {
         take(&mut self.meets, bytes, &mut self.exceeded);
     }
 
-    /// A key with its value, of so many bytes, is part of the response.
+    /// Charges to the budget a key and value of `bytes` that become part of the response.
     pub fn keep(&mut self, bytes: usize) {
         take(&mut self.keeps, OVERHEAD + bytes, &mut self.exceeded);
     }
 
-    /// More was taken than there was.
+    /// Returns whether the budget has been exceeded.
     pub fn is_exceeded(&self) -> bool {
         self.exceeded
     }

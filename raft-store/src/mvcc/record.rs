@@ -1,7 +1,7 @@
-//! The values of the column families: what is known of a key now, of a version, of a change.
+//! The values stored in the column families: the current state of a key, a version, and a change.
 //!
-//! Each begins with a format byte. The value of a key is in `current` and in its change's `rev` row; `kv` marks some
-//! of the changes of a key.
+//! Each begins with a format byte. The value of a key is in `current` and in its change's `rev` row; `kv` marks some of the changes of a
+//! key.
 
 use bytes::Bytes;
 
@@ -40,7 +40,7 @@ impl Current {
         Ok(head)
     }
 
-    /// Everything but the value, and where in `raw` the value begins.
+    /// Decodes all fields except the value, and also returns the offset in `raw` at which the value begins.
     pub fn decode_head(raw: &[u8]) -> Result<(Self, usize), DecodeError> {
         let Some((&FORMAT, mut rest)) = raw.split_first() else {
             return Err(DecodeError("unknown record format"));
@@ -152,7 +152,7 @@ impl Change {
         })
     }
 
-    /// The key as this change left it, made at revision `main`.
+    /// Returns the key-value pair as this change, made at revision `main`, left it.
     pub fn into_key_value(self, main: i64) -> KeyValue {
         if self.deleted {
             return KeyValue {

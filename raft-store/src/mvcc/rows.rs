@@ -1,7 +1,7 @@
-//! The `current` rows that were written or read lately, in order, and where no others are between them: what is known of
-//! a key or a range need not be looked for in the engine, which asks each of its files.
+//! The row cache: the recently written or read `current` rows in key order, and the gaps between them that are known to be empty. A cached
+//! key or range need not be looked up in the engine, which searches each of its files.
 //!
-//! Bounded in size: what was not used lately goes, a row at a time. Must not know what a row means.
+//! The size is bounded: rows that were not used recently are evicted one at a time. This module must not know what a row means.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,35 +16,35 @@ use parking_lot::Mutex;
 use super::engine::{EngineError, Family, Read, Visit, WriteSet};
 use crate::limits;
 
-/// What is known of a key.
+/// What the row cache knows about a key.
 #[derive(Debug)]
 enum Row {
     Is(Bytes),
-    /// There is none.
+    /// The key has no row.
     Absent,
-    /// Nothing: the slot is only the end of a range.
+    /// Nothing is known about the key: the slot only marks the end of a range.
     Unknown,
 }
 
-/// A position in key order.
+/// An entry of the row cache: a position in key order.
 #[derive(Debug)]
 struct Slot {
     row: Row,
-    /// There is no row between this slot and the next, or the end if there is none.
+    /// Whether it is known that no row exists between this slot and the next, or after this slot if it is the last.
     joined: bool,
-    /// Again, since it came or eviction passed by.
+    /// Whether the slot has been used since it was inserted or since the eviction hand last passed it.
     used: bool,
 }
 
-/// The rows that are known: those of the state after the batch that was noted last.
+/// The row cache, which reflects the state after the last batch that was passed to it.
 #[derive(Debug)]
 pub struct Rows {
     slots: BTreeMap<Bytes, Slot>,
-    /// Of all slots.
+    /// The total size of all slots, in bytes.
     bytes: usize,
-    /// How far eviction has come.
+    /// The key that the eviction hand has reached.
     hand: Bytes,
-    /// Marks of ranges that were asked for and not known. Only what is asked for again is worth keeping.
+    /// Fingerprints of the ranges that were requested and not cached. Only a range that is requested again is worth caching.
     asked: Vec<u32>,
 }
 
@@ -83,7 +83,7 @@ pub fn size(key: &[u8], row: usize) -> usize {
 }
 
 impl Rows {
-    /// The row of `key`, if it is known whether there is one.
+    /// Looks up `key` in the cache. Returns `None` on a miss, and `Some(None)` if the key is known not to exist.
     pub fn get(&mut self, key: &[u8]) -> Option<Option<Bytes>> {
         let below = (Unbounded, Included(key));
         let (at, slot) = self.slots.range_mut::<[u8], _>(below).next_back()?;
@@ -98,8 +98,8 @@ impl Rows {
         }
     }
 
-    /// Visits the rows in `[start, end)`, in order; no end means all. Says whether it met them all: if not all are known it
-    /// stops in the middle.
+    /// Visits the cached rows in `[start, end)` in order; an `end` of `None` means no upper bound. Returns whether it visited all rows of
+    /// the range: it stops early if not all of them are cached.
     pub fn scan<E>(
         &mut self,
         start: &[u8],
@@ -128,7 +128,7 @@ impl Rows {
         Ok(joined)
     }
 
-    /// Takes over what is written to the engine.
+    /// Updates the cache with a batch that is written to the engine.
     pub fn note(&mut self, writes: &WriteSet) {
         for (key, change) in writes.family(Family::Current) {
             let row = change.clone().map_or(Row::Absent, Row::of);
@@ -136,7 +136,7 @@ impl Rows {
         }
     }
 
-    /// Takes in what is found at `key`, as it is after the batch that was noted last.
+    /// Caches the result of a lookup of `key`, which must reflect the last batch that was passed to the cache.
     pub fn learn(&mut self, key: &Bytes, row: Option<Bytes>) {
         self.put(key, row.map_or(Row::Absent, Row::of));
     }
@@ -167,8 +167,8 @@ impl Rows {
         self.evict();
     }
 
-    /// Whether the rows of a range that is not known, of `size` altogether, should be kept: at once if none has to go for
-    /// them, else not before the range is asked for again.
+    /// Returns whether the rows of an uncached range, of `size` bytes in total, should be cached: at once if nothing must be evicted for
+    /// them, and otherwise only when the range is requested again.
     pub fn wants(&mut self, start: &[u8], end: Option<&[u8]>, size: usize) -> bool {
         if self.bytes + size <= limits::KNOWN_ROWS_BYTES {
             return true;
@@ -179,7 +179,7 @@ impl Rows {
         std::mem::replace(&mut self.asked[at], mark) == mark
     }
 
-    /// Takes in all rows of `[start, end)`, in order, as they are after the batch that was noted last.
+    /// Caches all rows of `[start, end)`. They must be in order, and reflect the last batch that was passed to the cache.
     pub fn fill(&mut self, start: &[u8], end: Option<&[u8]>, rows: &[(Bytes, Bytes)]) {
         if end.is_some_and(|end| end <= start) {
             return;
@@ -203,7 +203,7 @@ impl Rows {
         }
     }
 
-    /// Makes `end` a slot, unless its surroundings are known: what is joined below it must not reach beyond it.
+    /// Inserts a slot at `end`, unless the gap around it is already cached, so that a cached range below it does not extend beyond it.
     fn mark_end(&mut self, end: &[u8]) {
         let below = (Unbounded, Included(end));
         match self.slots.range::<[u8], _>(below).next_back() {
@@ -212,7 +212,7 @@ impl Rows {
         }
     }
 
-    /// Removes what was not used since the last round until the size is right.
+    /// Evicts the slots that were not used since the eviction hand last passed them, until the cache is within its size limit.
     fn evict(&mut self) {
         // No more, so that there is no long pause when all was used.
         let mut spared = 3;
@@ -247,11 +247,12 @@ impl Rows {
     }
 }
 
-/// An engine whose rows are partly known, while nothing is written to it.
+/// An engine with a row cache in front of it, valid while nothing is written to the engine.
 pub struct WithRows<'a> {
     base: &'a dyn Read,
     rows: &'a Arc<Mutex<Rows>>,
-    /// Of each family: a transaction compares the key that it puts, and many puts name one lease.
+    /// The last row read from each column family. It is cached because a transaction compares the key that it puts, and many puts name the
+    /// same lease.
     last: RefCell<[Option<LastRead>; Family::ALL.len()]>,
 }
 
@@ -317,8 +318,8 @@ mod tests {
         rows
     }
 
-    /// Writes and reads at random; whatever is said to be known must be what the engine holds. Returns how many reads
-    /// were answered.
+    /// Writes and reads at random, and asserts that every cache hit matches the engine. Returns the number of reads that the cache
+    /// answered.
     fn agrees(seed: u64, keys: u16, row_bytes: usize) -> usize {
         let mut random = StdRng::seed_from_u64(seed);
         let (mut engine, mut rows) = (MemoryEngine::default(), Rows::default());
@@ -382,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_known_is_what_the_engine_holds() {
+    fn cached_rows_always_match_the_engine() {
         for seed in 0..20 {
             let known = agrees(seed, 12, 1);
             assert!(
@@ -393,21 +394,21 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_goes() {
+    fn rows_are_evicted_when_the_cache_is_full() {
         for seed in 0..3 {
             assert!(agrees(seed, 200, limits::KNOWN_ROW_BYTES - 8) > 100);
         }
     }
 
     #[test]
-    fn large_rows_are_not_kept() {
+    fn large_rows_are_not_cached() {
         for seed in 0..3 {
             agrees(seed, 12, limits::KNOWN_ROW_BYTES);
         }
     }
 
     #[test]
-    fn what_is_used_stays_while_others_pass() {
+    fn frequently_used_row_stays_cached_while_others_are_evicted() {
         let mut rows = Rows::default();
         let hot = Bytes::from_static(b"m-hot");
         rows.learn(&hot, Some(Bytes::from_static(b"row")));

@@ -24,7 +24,7 @@ pub use reads::{is_read_only, is_serializable, measure, read_only};
 /// One write in progress. All its changes share one revision.
 pub struct Write<'a, 'e> {
     pub view: &'a mut Overlay<'e>,
-    /// Before the write.
+    /// The revision bounds before the write.
     pub before: RevisionBounds,
     pub events: &'a mut Vec<Arc<Event>>,
     changes: u32,
@@ -193,7 +193,7 @@ impl<'a, 'e> Write<'a, 'e> {
         Ok(found)
     }
 
-    /// Carries out a transaction. Its ranges are read within what is `left`, or not at all; the writes are made all the same.
+    /// Executes a transaction. Its ranges are read within the budget `left`, or not at all; its writes are made in either case.
     pub fn txn(
         &mut self,
         request: TxnRequest,
@@ -254,7 +254,7 @@ impl<'a, 'e> Write<'a, 'e> {
         })
     }
 
-    /// Reads for the response; nothing if there is none, or it has become too large.
+    /// Reads a range for the response. Reads nothing if no response is wanted, or if the response has become too large.
     fn read(
         &self,
         request: &RangeRequest,
@@ -321,14 +321,14 @@ pub fn move_lease(writes: &mut WriteSet, key: &[u8], from: i64, to: i64) {
     }
 }
 
-/// Which branches a transaction takes, nested ones in order: decided on the state before it.
+/// The branches that a transaction and its nested transactions take, in order. They are decided on the state before the transaction.
 struct Path {
     succeeded: bool,
     nested: Vec<Path>,
 }
 
 impl Path {
-    /// Refused if the comparisons read more than is `left`.
+    /// Evaluates a transaction's comparisons to choose its branches. Fails if they read more than the budget `left` allows.
     fn take(view: &dyn Read, request: &TxnRequest, left: &mut ReadBudget) -> Result<Self, Failure> {
         let mut path = Path {
             succeeded: true,
@@ -348,7 +348,7 @@ impl Path {
         Ok(path)
     }
 
-    /// The operations that are carried out.
+    /// Returns the operations of the branch that is taken.
     fn branch<'a>(&self, request: &'a TxnRequest) -> &'a [RequestOp] {
         if self.succeeded {
             &request.success

@@ -1,4 +1,4 @@
-//! Checks of a request by itself, before it is proposed: what etcd refuses without looking at the state.
+//! Validates a request by itself, before it is proposed: the checks that etcd makes without looking at the state.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc/key.go`.
 
@@ -38,8 +38,8 @@ fn key(key: &Bytes) -> Result<(), Error> {
     }
 }
 
-/// Checks a transaction. As in etcd, each level of nesting lowers what the next may hold, and no key may be written
-/// twice on one path through it.
+/// Validates a transaction. As in etcd, each level of nesting reduces the number of operations that the next level may hold, and no key may
+/// be written twice on one path through the transaction.
 pub fn txn(request: &TxnRequest, max_ops: usize) -> Result<(), Error> {
     check_ops(request, max_ops)?;
     Writes::of_branch(&request.success)?;
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicate_keys() {
+    fn transaction_that_writes_a_key_twice_on_one_path_is_rejected() {
         let duplicate = Err(Error::DuplicateKey);
         check(vec![put_op("a"), put_op("b")], Ok(()));
         check(vec![put_op("a"), put_op("a")], duplicate.clone());
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_and_counts() {
+    fn empty_keys_and_too_many_operations_are_rejected() {
         check(vec![put_op("")], Err(Error::EmptyKey));
         check(
             (0..129).map(|_| delete_op("a", "")).collect(),

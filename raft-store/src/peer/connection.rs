@@ -24,7 +24,7 @@ use crate::metrics::PeerMetrics;
 
 type Outcome = Result<Bytes, PeerError>;
 
-/// An open connection to a member. It closes when the last handle goes.
+/// An open connection to a member. It closes when the last handle is dropped.
 pub struct Connection {
     out: mpsc::Sender<Frame>,
     next: AtomicU64,
@@ -35,7 +35,7 @@ pub struct Connection {
 
 #[derive(Default)]
 struct Calls {
-    /// Gone once the connection has broken.
+    /// The calls that await a response, by call number, or `None` once the connection has broken.
     waiting: Mutex<Option<HashMap<u64, oneshot::Sender<Outcome>>>>,
 }
 
@@ -55,7 +55,7 @@ impl Calls {
 }
 
 impl Connection {
-    /// Greets the member behind `stream`; its tasks run on `runtime`.
+    /// Performs the handshake with the member at the other end of `stream`. The connection's tasks run on `runtime`.
     pub async fn open(
         mut stream: Box<dyn PeerStream>,
         hello: &Hello,
@@ -109,7 +109,7 @@ impl Connection {
         })
     }
 
-    /// Fails all calls, those in progress too.
+    /// Closes the connection, which fails all calls, including those in progress.
     pub fn close(&self) {
         self.calls.close();
     }
@@ -118,7 +118,7 @@ impl Connection {
         self.calls.waiting.lock().is_some()
     }
 
-    /// Sends a call now; what is returned waits for its response.
+    /// Sends a call now, and returns a handle that waits for its response.
     pub fn start(&self, kind: Kind, body: Bytes) -> Result<Call, PeerError> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, response) = oneshot::channel();
@@ -137,7 +137,7 @@ impl Connection {
     }
 }
 
-/// A call that was sent. To drop it is to ignore the response.
+/// A call that has been sent. Dropping it discards the response.
 pub struct Call {
     number: u64,
     response: oneshot::Receiver<Outcome>,
@@ -212,7 +212,7 @@ async fn read_responses(
     }
 }
 
-/// Writes what is queued, as much as there is at once.
+/// Writes the queued frames, batching all that are available at once.
 pub async fn write_frames(
     mut write: impl AsyncWrite + Unpin,
     mut frames: mpsc::Receiver<Frame>,

@@ -27,7 +27,7 @@ pub enum Kind {
     HashKv = 16,
     /// The response to the call of the same number.
     Reply = 128,
-    /// Likewise, but the call failed.
+    /// The response to the call with the same number, if that call failed.
     Failure = 129,
 }
 
@@ -61,7 +61,7 @@ impl Kind {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Frame {
     pub kind: Kind,
-    /// Chosen by the caller; its response has the same.
+    /// The call number, which the caller chooses and the response repeats.
     pub number: u64,
     pub body: Bytes,
 }
@@ -83,7 +83,7 @@ impl Frame {
         out.extend_from_slice(&self.body);
     }
 
-    /// Bytes that it takes on the way.
+    /// Returns the size of the frame on the wire, in bytes.
     pub fn wire_bytes(&self) -> u64 {
         (HEADER + self.body.len()) as u64
     }
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn frames_come_back_whole_or_not_at_all() {
+    async fn frames_are_decoded_completely_or_not_at_all() {
         let frame = Frame {
             kind: Kind::Propose,
             number: 7,
@@ -162,7 +162,7 @@ mod tests {
         }
     }
 
-    /// Gives the header of a frame as large as there may be and little more; notes the most that it was asked for.
+    /// A reader that yields the header of a maximum-size frame and little more, and records the largest read that was requested from it.
     struct ShortReader {
         left: Vec<u8>,
         asked: usize,
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_length_alone_asks_for_little_memory() {
+    async fn declared_frame_length_alone_allocates_little_memory() {
         let limit = crate::limits::PEER_FRAME_BYTES;
         let mut left = vec![0; HEADER + 100_000];
         left[..4].copy_from_slice(&u32::try_from(limit).unwrap().to_le_bytes());
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_large_frame_comes_whole() {
+    async fn large_frame_is_read_completely() {
         let frame = Frame {
             kind: Kind::Append,
             number: 1,

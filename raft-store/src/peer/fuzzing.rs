@@ -8,7 +8,7 @@ use super::handshake::Hello;
 use crate::command::Batch;
 use crate::raft::{Entry, Payload, TypeConfig, Vote, log_id};
 
-/// Reads arbitrary bytes as a stream of frames; whether all of it was taken.
+/// Reads arbitrary bytes as a stream of frames, and returns whether all of them were accepted.
 pub fn decode_foreign_frame(data: &[u8]) -> bool {
     let mut stream = data;
     loop {

@@ -7,16 +7,16 @@ use serde::{Deserialize, Serialize};
 /// Version of frames and messages. A member speaks one version at a time; another is refused.
 pub const PROTOCOL: u32 = 1;
 
-/// Who this member is.
+/// The identity of the local member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LocalMember {
     pub cluster: u64,
     pub member: u64,
-    /// Of this member's data directory.
+    /// The incarnation of this member's data directory.
     pub incarnation: u64,
 }
 
-/// What a caller says first. 0 stands for "not known".
+/// The first message that a caller sends on a connection. An id of 0 means "not known".
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     pub protocol: u32,
@@ -28,7 +28,7 @@ pub struct Hello {
 }
 
 impl Hello {
-    /// To a member whose id is known.
+    /// Creates the hello for a member whose id is known.
     pub fn to_member(me: LocalMember, to: u64, to_incarnation: u64) -> Self {
         Self {
             protocol: PROTOCOL,
@@ -40,7 +40,7 @@ impl Hello {
         }
     }
 
-    /// To whoever answers there, by someone who is not a member yet.
+    /// Creates the hello of a caller that is not a member yet, for whichever member answers.
     pub fn stranger() -> Self {
         Self {
             protocol: PROTOCOL,
@@ -48,7 +48,7 @@ impl Hello {
         }
     }
 
-    /// Whether it comes from outside of the cluster: it may only ask who is there.
+    /// Returns whether the caller is outside of the cluster. Such a caller may only ask who the members are.
     pub fn is_stranger(&self) -> bool {
         self.from == 0
     }
@@ -89,11 +89,11 @@ impl Rejection {
 pub struct KnownMembers {
     /// Incarnation of each member, 0 while unknown.
     pub incarnations: BTreeMap<u64, u64>,
-    /// Ids that were members once and never will be again.
+    /// The ids of removed members, which can never be members again.
     pub removed: BTreeSet<u64>,
 }
 
-/// Decides over a caller.
+/// Accepts or rejects a caller based on its hello.
 pub fn check(me: LocalMember, roster: &KnownMembers, hello: &Hello) -> Result<(), Rejection> {
     if hello.protocol != PROTOCOL {
         return Err(Rejection::Protocol {
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_belongs_here_is_let_in() {
+    fn handshake_accepts_only_callers_that_belong_to_the_cluster() {
         let me = LocalMember {
             cluster: 1,
             member: 2,

@@ -1,4 +1,4 @@
-//! The way to each other member: its addresses, and a connection that is made when it is needed.
+//! The link to each other member: its addresses, and a connection that is opened on demand.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -34,14 +34,14 @@ pub enum PeerError {
     NotListening,
     #[error("the member rejected the connection: {0}")]
     Refused(#[from] Rejection),
-    /// The call may or may not have arrived.
+    /// The connection broke, so the call may or may not have arrived.
     #[error("the connection broke")]
     Broken,
     #[error("too many calls are in flight")]
     Busy,
     #[error("timed out")]
     Timeout,
-    /// The member's own response.
+    /// The called member responded with this error.
     #[error("{0}")]
     Failed(Error),
 }
@@ -69,7 +69,7 @@ impl PeerError {
     }
 }
 
-/// The ways to all other members.
+/// The links to all other members.
 pub struct Peers {
     pub me: LocalMember,
     network: Arc<dyn PeerNetwork>,
@@ -81,9 +81,9 @@ pub struct Peers {
     roster: Mutex<KnownMembers>,
     /// Why each caller was last rejected.
     rejected: Mutex<BTreeMap<u64, Rejection>>,
-    /// This member is one and has no vote.
+    /// Whether the local member is a learner: a member without a vote.
     learns: AtomicBool,
-    /// Another member said that this one can never take part again.
+    /// The rejection with which another member said that this member can never take part again, if there was one.
     excluded: watch::Sender<Option<Rejection>>,
 }
 
@@ -109,7 +109,7 @@ impl Peers {
         }
     }
 
-    /// Takes in who is a member now, and who no longer is.
+    /// Updates the current membership and the ids of the removed members.
     pub fn set_members(&self, membership: &Membership, removed: impl IntoIterator<Item = u64>) {
         let mut roster = self.roster.lock();
         roster.removed.extend(removed);
@@ -129,7 +129,7 @@ impl Peers {
         links.retain(|id, _| membership.get_node(id).is_some());
     }
 
-    /// To the most distant member; zero while none is known.
+    /// Returns the round-trip time to the most distant member, or zero while none is known.
     pub fn round_trip(&self) -> Duration {
         let longest = self
             .links
@@ -140,7 +140,7 @@ impl Peers {
         longest.unwrap_or_default().min(limits::MAX_ROUND_TRIP)
     }
 
-    /// Towards the most distant member.
+    /// Returns the election timeout for the most distant member.
     pub fn election_timeout(&self) -> Duration {
         self.timers.election_timeout(self.round_trip())
     }
@@ -158,7 +158,8 @@ impl Peers {
         self.roster.lock().removed.contains(&id)
     }
 
-    /// Whether this is news: a member that a reset has left out calls several times a second, for good.
+    /// Records why a caller was rejected, and returns whether the reason is new. A member that a reset has left out calls several times a
+    /// second, forever.
     pub fn note_rejection(&self, caller: u64, rejection: &Rejection) -> bool {
         let mut rejected = self.rejected.lock();
         if rejected.len() >= limits::PEER_CONNECTIONS {
@@ -167,7 +168,7 @@ impl Peers {
         rejected.insert(caller, rejection.clone()).as_ref() != Some(rejection)
     }
 
-    /// The way to a member.
+    /// Returns the link to the member `id`.
     pub fn link(&self, id: u64) -> Arc<Link> {
         let mut links = self.links.lock();
         let link = links.entry(id).or_insert_with(|| {
@@ -187,7 +188,7 @@ impl Peers {
         link.clone()
     }
 
-    /// What is counted of a caller.
+    /// Returns the metrics for the caller that sent `hello`.
     pub fn metrics_of(&self, hello: &Hello) -> PeerMetrics {
         if hello.is_stranger() {
             PeerMetrics::default()
@@ -226,7 +227,7 @@ pub async fn introduce(
     }
 }
 
-/// The way to one member.
+/// The link to one other member.
 pub struct Link {
     pub id: u64,
     me: LocalMember,
@@ -265,7 +266,7 @@ struct State {
     /// All connections in use, and the address of each.
     connections: Vec<(String, Weak<Connection>)>,
     round_trips: VecDeque<Duration>,
-    /// The last failure that was logged: each is logged once.
+    /// The last failure that was logged, so that each failure is logged only once.
     told: String,
     first_dial: Option<tokio::time::Instant>,
 }
@@ -276,7 +277,7 @@ impl Link {
         self.state.lock().incarnation = incarnation;
     }
 
-    /// New calls go to `urls`. Those in progress continue until the new address responds.
+    /// Sends new calls to `urls`. Calls in progress continue until the new address responds.
     pub fn redirect(&self, urls: &[String]) {
         let mut state = self.state.lock();
         if state.urls != urls {
@@ -285,7 +286,7 @@ impl Link {
         }
     }
 
-    /// None until a probe was answered.
+    /// Returns the round-trip time to the member, or `None` until a probe has been answered.
     pub fn round_trip(&self) -> Option<Duration> {
         self.state.lock().round_trips.iter().min().copied()
     }
@@ -297,13 +298,13 @@ impl Link {
         samples.truncate(limits::ROUND_TRIP_SAMPLES);
     }
 
-    /// Towards this member.
+    /// Returns the election timeout for the round trip to this member.
     pub fn election_timeout(&self) -> Duration {
         self.timers
             .election_timeout(self.round_trip().unwrap_or_default())
     }
 
-    /// The open connection, or a new one. Those who wait share one attempt.
+    /// Returns the open connection of `lane`, or opens a new one. Concurrent callers share one attempt.
     pub async fn connection(self: &Arc<Self>, lane: Lane) -> Dialed {
         let dialing = {
             let state = &mut *self.state.lock();
@@ -327,7 +328,7 @@ impl Link {
         dialing.await
     }
 
-    /// A connection that is not shared, for what would hold up other calls.
+    /// Opens a connection that is not shared, for transfers that would block other calls.
     pub async fn separate_connection(self: &Arc<Self>) -> Dialed {
         let (urls, incarnation) = {
             let state = self.state.lock();
@@ -342,8 +343,8 @@ impl Link {
         result
     }
 
-    /// Begins another attempt after each election timeout, while the earlier ones go on: a distant member needs longer than that,
-    /// and a near one that comes back should not wait for TCP's backoff.
+    /// Connects to the member. It starts another attempt after each election timeout while the earlier ones continue, because a distant
+    /// member needs longer than that, and a nearby member that comes back should not wait for TCP's backoff.
     async fn connect(&self, urls: &[String], incarnation: u64) -> Dialed {
         let hello = Hello::to_member(self.me, self.id, incarnation);
         let (mut attempts, mut failures) = (FuturesUnordered::new(), 0);
@@ -431,14 +432,14 @@ impl Link {
         }
     }
 
-    /// Records the round-trip time of a call that gives the member next to nothing to do.
+    /// Records the round-trip time of a call that needs almost no work from the member.
     pub fn note_round_trip(&self, took: Duration) {
         let metrics = self.metrics.of_peer(self.id);
         metrics.round_trips.observe(took.as_secs_f64());
         *self.responded.lock() = Some(Instant::now());
     }
 
-    /// When the last of those calls ended.
+    /// Returns the time when the member last responded to a call whose round trip was recorded.
     pub fn last_response(&self) -> Option<Instant> {
         *self.responded.lock()
     }

@@ -1,4 +1,4 @@
-//! The messages that are many: appended entries and proposals, in the encoding of the log. Rare ones are JSON.
+//! The frequent messages, appended entries and proposals, which use the encoding of the log. Rare messages are JSON.
 
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
@@ -75,7 +75,7 @@ pub fn decode_append_response(raw: Bytes) -> Result<Appended, DecodeError> {
     })
 }
 
-/// A proposal for the leader of `term` and for no other.
+/// Encodes a proposal that only the leader of `term` may accept.
 pub fn encode_proposal(term: u64, proposal: &Proposal) -> Bytes {
     let mut out = Vec::new();
     put_u64(&mut out, term);

@@ -20,7 +20,7 @@ pub trait PeerNetwork: Send + Sync {
     async fn listen(&self, url: &str) -> io::Result<Box<dyn PeerListener>>;
 }
 
-/// Where other members connect.
+/// A listener that accepts connections from other members.
 #[async_trait]
 pub trait PeerListener: Send {
     /// The next connection. A failed handshake is not an error of the listener.

@@ -1,5 +1,5 @@
-//! Tells a caller that its long message is still arriving. On a slow link its ping waits behind that message, and it would take
-//! the silence for a dead member.
+//! Tells a caller that its long message is still arriving. On a slow link the caller's ping waits behind that message, and the caller would
+//! otherwise conclude from the silence that the member is dead.
 
 use std::io;
 use std::pin::Pin;

@@ -25,13 +25,13 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub type Reply = Result<Bytes, Error>;
 
-/// What the calls do.
+/// The handler of calls from other members.
 #[async_trait]
 pub trait Service: Send + Sync {
     /// Handles a call from member `from` (0: a non-member).
     async fn call(&self, from: u64, kind: Kind, body: Bytes) -> Reply;
 
-    /// A connection from member `from` has ended.
+    /// Notifies the service that a connection from member `from` has closed.
     fn closed(&self, from: u64);
 }
 
@@ -163,7 +163,7 @@ async fn serve_calls(
 
 type Reader = BufReader<ProgressReader<tokio::io::ReadHalf<Box<dyn PeerStream>>>>;
 
-/// Reads a frame; lent out and given back, so that it is never cut short half way.
+/// Reads one frame. The future takes the reader and hands it back, so that a read is never cancelled in the middle of a frame.
 async fn read_one(reader: &mut Reader, limit: usize) -> (&mut Reader, io::Result<Option<Frame>>) {
     let frame = Frame::read(reader, limit).await;
     reader.get_mut().frame_ended();

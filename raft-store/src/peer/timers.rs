@@ -20,7 +20,7 @@ impl Timers {
         }
     }
 
-    /// Towards a member at this distance.
+    /// Returns the election timeout for a member with the given round-trip time.
     pub fn election_timeout(self, round_trip: Duration) -> Duration {
         let needed =
             limits::ROUND_TRIPS_PER_ELECTION_TIMEOUT * round_trip.min(limits::MAX_ROUND_TRIP);
@@ -31,12 +31,12 @@ impl Timers {
         }
     }
 
-    /// How long a connection or a response may take, at any distance.
+    /// Returns the timeout for a connection or a response, which is the same for every round-trip time.
     pub fn response_timeout(self) -> Duration {
         self.election_timeout.max(limits::PEER_RESPONSE_TIMEOUT)
     }
 
-    /// For how long a candidate counts the responses to its request for votes.
+    /// Returns how long a candidate waits for the responses to its vote request.
     pub fn vote_timeout(self) -> Duration {
         self.response_timeout() + self.heartbeat
     }

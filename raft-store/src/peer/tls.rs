@@ -1,4 +1,4 @@
-//! Members over TCP, plain or with TLS. Certificates are read again for every connection, so that they can be renewed
+//! Connections between members over TCP, with or without TLS. Certificates are reloaded for every connection, so that they can be renewed
 //! without a restart.
 
 use std::io;
@@ -22,16 +22,16 @@ use crate::limits;
 /// Files for TLS between members: etcd's `--peer-…` flags.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerTls {
-    /// Certificate of this member, shown to those who connect and to those it connects to.
+    /// This member's certificate, which it presents both as a server and as a client.
     pub cert_file: Option<PathBuf>,
     pub key_file: Option<PathBuf>,
     /// CA of the members' certificates.
     pub trusted_ca_file: Option<PathBuf>,
-    /// Refuse members without a certificate of that CA.
+    /// Whether to reject members that have no certificate signed by the trusted CA.
     pub client_cert_auth: bool,
 }
 
-/// The network as it is.
+/// The real peer network: TCP, with or without TLS.
 #[derive(Clone, Debug, Default)]
 pub struct Tcp {
     tls: PeerTls,
@@ -49,7 +49,7 @@ fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Er
     io::Error::new(io::ErrorKind::InvalidInput, error)
 }
 
-/// Whether a URL asks for TLS, and its host and port.
+/// Parses a peer URL into whether it uses TLS, and its `host:port`.
 fn parse(url: &str) -> io::Result<(bool, &str)> {
     let address = url.trim_end_matches('/');
     if let Some(address) = address.strip_prefix("http://") {

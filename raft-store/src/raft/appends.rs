@@ -1,5 +1,5 @@
-//! The stream of appends to one follower: pipelined, answered in order. A notice that entries are committed waits a little for the
-//! next entries, which carry it along, unless somebody waits for it.
+//! The stream of append requests to one follower, pipelined and answered in order. A commit notification is delayed briefly so that the
+//! next entries can carry it, unless a client is waiting for it.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -28,18 +28,19 @@ pub struct Appends<S> {
     link: Arc<Link>,
     lane: Lane,
     verifier: Arc<Verifier>,
-    /// Made for the first request: openraft waits before that one if the last attempt failed.
+    /// The connection, which is opened for the first request, because openraft backs off before that request if the last attempt failed.
     connection: Option<Arc<Connection>>,
     input: S,
-    /// The input has not ended.
+    /// Whether the input stream may yield more requests.
     more: bool,
     under_way: FuturesOrdered<BoxFuture<'static, Appended>>,
     notices: Notices,
-    /// A notice that nobody waits for. Whatever is sent next says the same and more, and its response stands for both.
+    /// A delayed commit notification that no client is waiting for. The next request supersedes it, and that request's response counts for
+    /// both.
     held: Option<Request>,
-    /// When it is sent at the latest.
+    /// The deadline by which the delayed commit notification is sent.
     held_until: Pin<Box<Sleep>>,
-    /// What the follower was told to wait for.
+    /// The read index that the follower was told to wait for.
     asked: watch::Receiver<u64>,
 }
 
@@ -60,12 +61,12 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
         }
     }
 
-    /// Sends the input; ends with the first response that is no success.
+    /// Sends the input requests and returns the stream of their responses, which ends with the first unsuccessful response.
     pub fn responses(self) -> impl Stream<Item = Appended> {
         stream::unfold(Some(self), |appends| async { appends?.next().await })
     }
 
-    /// The next response, and itself unless that was the last.
+    /// Returns the next response, together with `self` unless that response was the last.
     async fn next(mut self) -> Option<(Appended, Option<Self>)> {
         loop {
             let request = tokio::select! {
@@ -100,7 +101,8 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
         }
     }
 
-    /// The request if it must be sent now. Either way it replaces a notice that was held.
+    /// Returns the request if it must be sent now, and otherwise delays it. In both cases it replaces an already delayed commit
+    /// notification.
     fn unless_it_can_wait(&mut self, request: Request) -> Option<Request> {
         self.held = None;
         let asked = *self.asked.borrow_and_update();

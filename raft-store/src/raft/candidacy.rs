@@ -1,10 +1,10 @@
-//! Elections on slow disks: one candidate at a time, and votes that are on their way to the disk before they are asked for.
+//! Elections on slow disks: only one candidate is supported at a time, and votes are written to disk before they are requested.
 //!
-//! A candidacy that has not succeeded within a fifth to a half of the election timeout is repeated in a later term. A
-//! vote is answered once it is on the disk; where that takes longer, rivals would overtake each other forever. So whoever
-//! grants a pre-vote begins at once to write down the vote that will follow, while the candidate writes its own: nobody
-//! knows of it yet, and a promise that is kept too early is still kept. And for as long as the disk needs, no other pre-vote
-//! is granted.
+//! A candidacy that has not succeeded within a fifth to a half of the election timeout is repeated in a later term. A vote request is
+//! answered only once the vote is on disk, so where that takes longer, rival candidates would overtake each other forever. A member that
+//! grants a pre-vote therefore starts writing the vote that will follow at once, while the candidate writes its own. That is safe, because
+//! nobody knows of the vote yet, and a vote that is stored early is still honoured. For as long as the disk needs, no other pre-vote is
+//! granted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,15 +16,15 @@ use tokio::time::Instant;
 use super::types::{TypeConfig, Vote};
 use crate::limits;
 
-/// What of the log a candidacy needs.
+/// The operations on the log that a candidacy needs.
 pub trait Votes: Send + Sync {
-    /// Begins to make the vote durable, if it is higher than all before it.
+    /// Starts making the vote durable, if it is higher than all earlier votes.
     fn promise(&self, vote: Vote);
-    /// What a sync takes lately.
+    /// Returns the recent duration of a log sync.
     fn sync_time(&self) -> Duration;
 }
 
-/// Whose candidacy is in progress, as far as this member knows.
+/// Tracks the candidacy that is in progress, as far as this member knows.
 pub struct Candidacy {
     votes: Arc<dyn Votes>,
     begun: Mutex<Option<Instant>>,
@@ -38,7 +38,7 @@ impl Candidacy {
         }
     }
 
-    /// Supports the candidacy that will ask for this vote in a moment, unless another may still succeed: whether it does.
+    /// Supports the candidate that is about to request this vote, unless another candidacy may still succeed. Returns whether it does.
     pub fn support(&self, request: &VoteRequest<TypeConfig>) -> bool {
         {
             let mut begun = self.begun.lock();
@@ -51,28 +51,28 @@ impl Candidacy {
         true
     }
 
-    /// Begins to write a vote that will be asked for.
+    /// Starts writing a vote that a candidate is about to request.
     pub fn promise(&self, vote: Vote) {
         self.votes.promise(vote);
     }
 
-    /// This member has given its vote, or is the candidate.
+    /// Records the start of a candidacy: this member has granted its vote, or is the candidate.
     pub fn begin(&self) {
         *self.begun.lock() = Some(Instant::now());
     }
 
-    /// How long one may take that succeeds.
+    /// Returns how long a successful candidacy may take.
     fn needs(&self) -> Duration {
         let needs = limits::CANDIDACY_SYNCS * self.votes.sync_time();
         needs.min(limits::LONGEST_CANDIDACY)
     }
 }
 
-/// The vote of `peer`, as the member `me` must take it, which asked while it was in `term`.
+/// Converts the vote that `peer` reported into the vote that member `me`, which asked in `term`, must pass to Raft.
 ///
-/// A peer that restarts has the vote that it promised, also if the candidate never asked for it. openraft takes a later vote for
-/// itself to be its own candidacy, so a leader would neither step down nor reach that peer again. Only the term is passed on,
-/// as a vote for the peer, which can no longer stand in that term.
+/// A peer that restarts has the vote that it wrote in advance, even if the candidate never requested it. openraft treats a later vote for
+/// itself as its own candidacy, so a leader would neither step down nor reach that peer again. Therefore only the term is passed on, as a
+/// vote for the peer, which can no longer be a candidate in that term.
 pub fn reported_vote(vote: Vote, me: u64, term: u64, peer: u64) -> Vote {
     if vote.leader_id.voted_for == me && vote.leader_id.term > term {
         Vote::new(vote.leader_id.term, peer)
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_candidacy_is_left_alone_for_as_long_as_the_disk_needs() {
+    async fn no_rival_candidate_is_supported_for_as_long_as_the_disk_needs() {
         let request = VoteRequest::<TypeConfig>::new(Vote::new(2, 1), None);
         let candidacy = |sync| Candidacy::new(Arc::new(Disk(sync)));
         let slow = candidacy(Duration::from_millis(200));

@@ -1,19 +1,19 @@
-//! Whether a follower must be notified at once that entries are committed, or with the next ones.
+//! Decides whether a follower must be notified at once that entries are committed, or together with the next entries.
 //!
-//! Of a follower's clients somebody waits if the entry carries what they wrote, or if they asked for everything that is
-//! committed. Otherwise the notice can wait a little: mostly more entries follow, and carry it along. A message less is a
-//! process less that wakes, at either end, twice.
+//! A client of the follower is waiting if an entry carries its write, or if it has asked to read everything that is committed. Otherwise
+//! the notification can be delayed a little: usually more entries follow and carry it. Each message saved spares both ends two wakeups of a
+//! process.
 
 use std::collections::VecDeque;
 
 use super::types::{Entry, LogId, Payload};
 
-/// What one follower was notified, and what it waits for.
+/// Tracks which commits one follower has been notified of, and which it is waiting for.
 #[derive(Debug, Default)]
 pub struct Notices {
-    /// Index up to which it knows that entries are committed. None at first: it may wait for anything.
+    /// The commit index that the follower has been notified of. It is `None` at first, when the follower may be waiting for anything.
     told: Option<u64>,
-    /// Entries that carry its own clients' writes and that it does not know to be committed, by index.
+    /// The indexes of the entries that carry writes of the follower's own clients, and that the follower does not yet know to be committed.
     own: VecDeque<u64>,
 }
 
@@ -33,8 +33,8 @@ impl Notices {
         }
     }
 
-    /// Whether somebody waits to hear that everything up to `committed` is. `asked` is the newest index that the follower was
-    /// told to wait for.
+    /// Returns whether a client of the follower is waiting to learn that the log is committed up to `committed`. `asked` is the newest read
+    /// index that the follower was told to wait for.
     pub fn is_urgent(&self, committed: Option<LogId>, asked: u64) -> bool {
         let committed = committed.map_or(0, |id| id.index);
         let Some(told) = self.told else {
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_hears_at_once_of_what_its_own_clients_wrote() {
+    fn follower_is_notified_at_once_of_commits_of_its_own_clients_writes() {
         let mut notices = notices();
         check(&notices, 3, 0, false);
         check(&notices, 4, 0, true);
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_hears_at_once_of_what_it_was_told_to_wait_for() {
+    fn follower_is_notified_at_once_of_commits_up_to_its_read_index() {
         let mut notices = notices();
         notices.sent(2, &[], Some(log_id(1, 4)));
         check(&notices, 5, 4, false);
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_notice_does_not_wait() {
+    fn first_commit_notification_is_not_delayed() {
         check(&Notices::default(), 9, 0, true);
     }
 }

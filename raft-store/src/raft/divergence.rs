@@ -1,4 +1,4 @@
-//! Whether a follower's log is one that Raft could have produced beside the leader's. Pure.
+//! Checks whether a follower's log is one that Raft could have produced alongside the leader's log. Pure.
 
 use super::query::{Condition, Durable, LogSummary};
 use super::types::{LogId, Vote};
@@ -7,29 +7,31 @@ use crate::planted::{Bug, planted};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Finding {
-    /// The log is shorter than it was, and contradicts nothing. This is certain, even if the leader has been deposed.
+    /// The follower's log is shorter than what it had acknowledged, but contradicts nothing. This finding is certain, even if the leader
+    /// has been deposed.
     #[error(
         "the data went back in time: the log ends at entry {last}, but the member had acknowledged entry {acknowledged}"
     )]
     Reverted { last: u64, acknowledged: u64 },
-    /// This holds only if a majority confirms the leader afterwards: a deposed leader lacks committed entries, too.
+    /// The follower's log contradicts the leader's at `index`. This finding holds only if a majority confirms the leader afterwards,
+    /// because a deposed leader lacks committed entries too.
     #[error(
         "the data has diverged: the member holds an entry {index} that is not in the leader's history"
     )]
     Diverged { index: u64 },
 }
 
-/// What the leader knew of a follower before it asked for the summary.
+/// What a follower had acknowledged before the leader requested its log summary.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Acknowledged {
-    /// To this leader, in its term.
+    /// The index that the follower acknowledged to this leader, in this leader's term.
     pub matched: u64,
-    /// In a response to a probe, under any leader.
+    /// The durable index that the follower reported in a response to a probe, under any leader.
     pub durable: Durable,
 }
 
-/// All but the last two arguments are the leader's. `entry` is none for what it has purged, and `purged` has the ids that it
-/// remembers of that part of its history.
+/// Compares a follower's log summary with the leader's log, which all but the last two arguments describe. `entry` returns `None` for
+/// purged entries, and `purged` has the ids that the leader remembers from that part of its history.
 pub fn compare(
     vote: Vote,
     purged: &[LogId],
@@ -77,7 +79,7 @@ pub fn compare(
     diverged.or(reverted)
 }
 
-/// Whether no log can hold both entries: terms never fall along a log.
+/// Returns whether no single log can hold both entries, given that terms never decrease along a log.
 pub fn contradicts(committed: LogId, other: LogId) -> bool {
     let (term, other_term) = (committed.leader_id.term, other.leader_id.term);
     let impossible = (other.index <= committed.index && other_term > term)
@@ -99,7 +101,7 @@ mod tests {
 
     /// The leader of term 4 has entries 5 to 10 of term 2, and 11 to 20 of its own, all proposed by process 7.
     #[test]
-    fn only_what_raft_cannot_produce_is_a_finding() {
+    fn only_a_log_that_raft_cannot_produce_is_reported_as_reverted_or_diverged() {
         let entry = |index| {
             (5..=20)
                 .contains(&index)
@@ -153,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn terms_never_fall_along_a_log() {
+    fn entries_whose_terms_decrease_along_the_log_contradict_each_other() {
         for (term, index, expected) in [
             (2, 9, false),
             (3, 10, false),

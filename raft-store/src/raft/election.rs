@@ -1,7 +1,7 @@
-//! When a member sends heartbeats, stands for election, and stays with its leader (ADR 0097).
+//! Decides when a member sends heartbeats, starts an election, or stays with its leader (ADR 0097).
 //!
-//! openraft's timers are fixed at its start. So its clock is off and its lease is long, and these decisions are made here, by the
-//! measured round trips. They concern only progress: who may get a vote is still decided by Raft.
+//! openraft's timers are fixed when it starts. So its clock is disabled and its lease is long, and these decisions are made here, based on
+//! the measured round trips. They affect only liveness: Raft still decides who may get a vote.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +31,7 @@ const DEFERS_TO_NEWER: Duration = Duration::from_secs(5);
 pub struct Election {
     prober: Arc<Prober>,
     candidacy: Arc<Candidacy>,
-    /// When a leader was last heard; `started` until one was.
+    /// The time when a leader was last heard from, or `started` until one has been.
     heard: watch::Receiver<Instant>,
     started: Instant,
     times: Mutex<Times>,
@@ -65,7 +65,8 @@ impl Election {
         }
     }
 
-    /// Sends heartbeats while this member leads others, and stands for election when it hears no leader. Ends with Raft.
+    /// Sends heartbeats while this member leads other members, and starts an election when it hears from no leader. Returns when Raft
+    /// stops.
     pub async fn run(&self) -> Option<()> {
         let raft = &self.prober.raft;
         let mut metrics = raft.server_metrics();
@@ -96,7 +97,8 @@ impl Election {
         }
     }
 
-    /// Whether this leader reaches no majority. Its heartbeats would keep those that it does reach from electing another.
+    /// Returns whether this leader cannot reach a majority. Its heartbeats would then keep the members that it does reach from electing
+    /// another leader.
     fn is_in_minority(&self) -> bool {
         if self.quorum_silence() < 2 * self.prober.peers.election_timeout() {
             return false;
@@ -111,7 +113,7 @@ impl Election {
         2 * reached.count() <= voters.len()
     }
 
-    /// When the leader that this member follows was last heard, and the election timeout towards it.
+    /// Returns when this member last heard from its leader, and the election timeout for that leader.
     fn leader_contact(&self) -> Option<(Instant, Duration)> {
         let leader = self
             .prober
@@ -123,7 +125,8 @@ impl Election {
         (heard != self.started).then(|| (heard, self.prober.peers.link(leader).election_timeout()))
     }
 
-    /// After 0.7 to 1.0 election timeouts without the leader, and again after each 0.2 to 0.5. `jitter` is between 0 and 1.
+    /// Returns the time of the next election attempt: after 0.7 to 1.0 election timeouts without the leader, and again after each further
+    /// 0.2 to 0.5. `jitter` is between 0 and 1.
     fn deadline(&self, jitter: f64) -> Instant {
         let (peers, times) = (&self.prober.peers, *self.times.lock());
         let wait = |timeout: Duration| timeout.mul_f64(0.2 + 0.3 * jitter);
@@ -137,7 +140,8 @@ impl Election {
         }
     }
 
-    /// Starts a pre-vote, unless a leader is heard meanwhile; whether the timeout has passed. None once Raft has stopped.
+    /// Starts a pre-vote, unless a leader has been heard from meanwhile. Returns whether the election timeout has passed, or `None` once
+    /// Raft has stopped.
     async fn stand(&self, vote: Vote, jitter: f64) -> Option<bool> {
         let raft = &self.prober.raft;
         let (current, last) = self.vote_and_last().await.ok()?;
@@ -177,7 +181,7 @@ impl Election {
             < self.prober.peers.election_timeout() / 2 + self.prober.peers.round_trip()
     }
 
-    /// As leader: the time since it sent what a majority has acknowledged last.
+    /// Returns, on the leader, the time since it sent the last message that a majority has acknowledged.
     fn quorum_silence(&self) -> Duration {
         let acked = self
             .prober

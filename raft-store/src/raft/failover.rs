@@ -1,8 +1,8 @@
-//! An election without the election timeout, when the leader's process has ended (ADR 0086).
+//! Fast failover: an election that does not wait for the election timeout when the leader's process has ended (ADR 0086).
 //!
-//! A follower has lost its leader if the leader's connection closed, its port refuses a new one, and nothing was heard of it
-//! since. That starts a pre-vote, which only voters grant that have lost the same leader. Raft's own state, its lease and its
-//! timer are untouched until a majority has.
+//! A follower has lost its leader if the leader's connection closed, the leader's port refuses a new one, and nothing has been heard from
+//! the leader since. That starts a pre-vote, which is granted only by voters that have lost the same leader. Raft's own state, lease and
+//! timer are untouched until a majority has granted it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,10 +28,11 @@ type Raft = openraft::Raft<TypeConfig, StateMachine>;
 type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
 type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
 
-/// How often a probe or pre-vote is repeated within a heartbeat's interval: followers notice at slightly different times.
+/// The number of times that a probe or pre-vote is retried within one heartbeat interval, because followers notice the loss of the leader
+/// at slightly different times.
 const ATTEMPTS_PER_HEARTBEAT: u32 = 10;
 
-/// A leader, and when it was last heard of.
+/// A leader's vote, and the time when that leader was last heard from.
 type Contact = (Vote, Instant);
 
 pub struct Failover {
@@ -42,7 +43,7 @@ pub struct Failover {
     heartbeat: Duration,
     election: Arc<Election>,
     closed: Notify,
-    /// Any later contact, with that leader or another, voids it.
+    /// The last contact with the leader that was found to have ended. Any later contact, with that leader or another, invalidates it.
     lost: Mutex<Option<Contact>>,
 }
 
@@ -65,14 +66,14 @@ impl Failover {
         }
     }
 
-    /// A connection from this member has ended.
+    /// Reports that a connection from `member` has closed.
     pub fn connection_closed(&self, member: u64) {
         if self.leader() == Some(member) {
             self.closed.notify_one();
         }
     }
 
-    /// Decides the pre-vote of a voter that has lost the same leader. None leaves the request to Raft.
+    /// Answers the pre-vote of a voter that has lost the same leader. Returns `None` to leave the request to Raft.
     pub async fn pre_vote(&self, request: &VoteRequest) -> Option<VoteResponse> {
         let vote = self.lost_leader()?;
         let candidate = request.vote.leader_id;
@@ -98,7 +99,7 @@ impl Failover {
         }
     }
 
-    /// After this the leader's lease is over, and the election is left to the timer.
+    /// Returns the time limit of a fast failover. After it the leader's lease has expired, and the election is left to the election timer.
     fn limit(&self) -> Duration {
         self.peers.election_timeout() / 2
     }
@@ -119,7 +120,7 @@ impl Failover {
             .map(|(vote, _)| vote)
     }
 
-    /// The members and the last entry; none once Raft has stopped.
+    /// Returns the membership and the id of the last log entry, or `None` once Raft has stopped.
     async fn log(&self) -> Option<(Membership, Option<LogId>)> {
         let log = self.raft.with_raft_state(|state| {
             let members = state.membership_state.effective().membership().clone();
@@ -128,7 +129,8 @@ impl Failover {
         log.await.ok()
     }
 
-    /// None where this member does not stand for election.
+    /// Tries to replace a leader whose process has ended, by a pre-vote and then an election. Returns `None` if this member does not become
+    /// a candidate.
     async fn replace_leader(&self, deadline: Instant) -> Option<()> {
         let (leader, contact) = (self.leader()?, self.contact());
         if timeout_at(deadline, self.has_ended(leader, contact)).await != Ok(true) {
@@ -152,7 +154,8 @@ impl Failover {
         self.raft.handle_transfer_leader(transfer).await.ok()?.ok()
     }
 
-    /// Only a refused connection counts: the kernel accepts one for a process that is slow or stopped.
+    /// Returns whether the leader's process has ended. Only a refused connection counts as proof, because the kernel accepts connections
+    /// for a process that is slow or stopped.
     async fn has_ended(&self, leader: u64, contact: Contact) -> bool {
         let link = self.peers.link(leader);
         while self.contact() == contact {
@@ -201,7 +204,8 @@ enum Tally {
     Pending,
 }
 
-/// All followers notice at once, so an order decides who stands, in place of a random timeout.
+/// Returns a member's rank as a candidate. All followers notice the loss of the leader at once, so this order chooses the candidate instead
+/// of a random timeout.
 fn rank(members: &Membership, id: u64, last: Option<LogId>) -> (Option<LogId>, bool, u64) {
     (last, !is_witness(members, id), id)
 }
@@ -233,7 +237,8 @@ mod tests {
     use super::*;
     use crate::raft::{MemberInfo, log_id};
 
-    /// Member 3 asks, with a log of 10 entries. 5 is a witness. A response is voter, length of its log, and grant.
+    /// Asserts the tally of a pre-vote by member 3, whose log has 10 entries. Member 5 is a witness. Each response consists of the voter,
+    /// the length of its log, and whether it granted the pre-vote.
     fn check(voters: &[&[u64]], responses: &[(u64, u64, bool)], expect: &Tally) {
         let info = |id| MemberInfo {
             is_witness: id == 5,
@@ -253,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_best_candidate_of_a_majority_stands() {
+    fn only_the_best_ranked_member_of_a_majority_becomes_a_candidate() {
         check(&[&[1, 2, 3]], &[(2, 10, true)], &Tally::Won);
         check(&[&[1, 2, 3]], &[(2, 10, false)], &Tally::Pending);
         check(&[&[1, 2, 3]], &[], &Tally::Pending);

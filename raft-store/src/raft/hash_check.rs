@@ -24,7 +24,7 @@ use crate::store::read_index::ReadIndex;
 use crate::threads::spawn_blocking;
 use crate::{Error, limits};
 
-/// The wait after a comparison that decided nothing. It doubles up to the interval.
+/// The delay after an inconclusive comparison of hashes. It doubles up to the check interval.
 const FIRST_RETRY: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +33,7 @@ pub enum Digest {
         compacted: i64,
         hash: u32,
     },
-    /// The member has applied the same entries, and has not reached the revision.
+    /// The member has applied the same entries, but has not reached the requested revision.
     FewerRevisions,
 }
 
@@ -41,13 +41,14 @@ pub enum Digest {
 enum Outcome {
     /// A majority of the voters has this member's hash.
     Confirmed,
-    /// A majority agrees on another.
+    /// A majority of the voters agrees on a different hash than this member's.
     Outvoted,
     Disputed,
     Unknown,
 }
 
-/// `digests` are those of voters, this member's included if it is one.
+/// Decides whether a majority confirms or outvotes this member's hash `own`. `digests` are those of the voters, including this member's if
+/// it is a voter.
 fn decide(own: Digest, digests: &[Digest], voters: usize) -> Outcome {
     let has_majority =
         |digest: &Digest| 2 * digests.iter().filter(|other| *other == digest).count() > voters;
@@ -77,7 +78,7 @@ pub struct HashCheck {
 }
 
 impl HashCheck {
-    /// Never returns.
+    /// Runs the comparisons of hashes. Never returns.
     pub async fn run(&self, interval: Option<Duration>) {
         let own = &self.prober.integrity;
         let Some(interval) = interval else {
@@ -112,7 +113,8 @@ impl HashCheck {
         }
     }
 
-    /// Returns once a voter has come or gone during a dispute. No member gets a copy of the data until that has ended.
+    /// Returns once the set of responding voters has changed during a dispute about hashes. No member gets a copy of the data until the
+    /// dispute has ended.
     async fn dispute_may_end(&self, voters: Vec<(u64, bool)>) {
         loop {
             sleep(limits::PROBE_INTERVAL).await;
@@ -185,7 +187,7 @@ impl HashCheck {
         query.ask(&connection, limits::HASH_TIMEOUT).await.ok()?
     }
 
-    /// For another member, which had `revision` when it had applied entry `index`.
+    /// Computes the digest at `revision` for another member, which had that revision when it had applied entry `index`.
     pub async fn respond(&self, index: u64, revision: i64) -> Result<Digest, Error> {
         let mut applied = self.applied.clone();
         let reached = timeout(

@@ -1,4 +1,4 @@
-//! What a running member knows about its own data and identity: whether it may vote, and when it has to end.
+//! What a running member knows about its own data and identity: whether it may vote, and when it must stop.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,19 +25,19 @@ pub struct Integrity {
     pub log: LogHandle,
     pub disk: Arc<Disk>,
     pub repairs: Arc<Repairs>,
-    /// Chosen at random by each start.
+    /// The id of this process, chosen at random at each start.
     pub process: u64,
-    /// As configured, sorted.
+    /// This member's configured peer URLs, sorted.
     pub peer_urls: Vec<String>,
     pub may_move: bool,
     pub hash_mismatch: AtomicBool,
-    /// Damage of the state that the member goes on with, until it can be repaired.
+    /// The damage in the state with which the member keeps running until it can be repaired.
     pub damage: Mutex<Option<Damage>>,
-    /// An entry that was committed when a leader found that this member had gone back in time.
+    /// An entry that was committed when a leader found that this member's data had been rolled back.
     known_committed: Mutex<Option<LogId>>,
-    /// The first comparison of hashes is over, and has not ended the member.
+    /// Whether the first comparison of hashes has finished without stopping the member.
     pub verified: watch::Sender<bool>,
-    /// Why the member has to end.
+    /// The reason why the member must stop, once there is one.
     pub ending: watch::Sender<Option<String>>,
     is_ending: AtomicBool,
 }
@@ -68,13 +68,13 @@ impl Integrity {
             && self.disk.hung().is_none()
     }
 
-    /// Whether a log that ends at `last` may be a leader's. Raft compares it with this member's own log, which proves too little
-    /// after a reversion.
+    /// Returns whether a member whose log ends at `last` may become the leader. Raft compares that log with this member's own, which proves
+    /// too little after this member's data was rolled back.
     pub fn may_lead(&self, last: Option<LogId>) -> bool {
         last >= *self.known_committed.lock()
     }
 
-    /// A leader has found that this member lost entries, and sends them again.
+    /// Records that a leader has found that this member lost entries, and is sending them again.
     pub async fn note_reversion(&self, cause: String, committed: Option<LogId>) {
         let last = self.log.last();
         let is_news = {
@@ -109,7 +109,7 @@ impl Integrity {
         }
     }
 
-    /// Ends the member, and has its next start repair it.
+    /// Stops the member, and makes its next start repair it.
     pub fn end_for_repair(&self, defect: Defect, cause: &str) {
         self.repairs.require(defect, cause);
         self.end(format!("{cause}; the next start repairs this member"));

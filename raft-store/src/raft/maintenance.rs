@@ -18,8 +18,8 @@ use crate::{Error, Leadership};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// Lets the state be flushed and the log purged whenever the log has grown enough. `kept` says up to which entry the
-/// log may go, besides what the flushed state covers.
+/// Flushes the state and purges the log whenever the log has grown enough. The log is purged only up to the entry that `kept` returns, and
+/// only as far as the flushed state covers it.
 pub async fn checkpoint(raft: &Raft, due: &Notify, kept: &(dyn Fn() -> Option<u64> + Send + Sync)) {
     let mut metrics = raft.data_metrics();
     loop {
@@ -74,14 +74,14 @@ pub fn attributes(peers: &Peers, config: &Config) -> Change {
     }
 }
 
-/// None if only an operator changes them.
+/// Returns the peer URLs that this member publishes, or `None` if only an operator may change them.
 fn own_urls(config: &Config) -> Option<Vec<String>> {
     let mut urls = config.peer_urls.clone();
     urls.sort();
     config.peer_urls_may_change.then_some(urls)
 }
 
-/// Publishes this member's name and client URLs, and what distinguishes its data from other data under its id.
+/// Publishes this member's name, its client URLs, and the incarnation that distinguishes its data from other data under the same id.
 pub async fn publish(
     raft: &Raft,
     peers: &Arc<Peers>,
@@ -137,7 +137,7 @@ pub async fn publish(
     }
 }
 
-/// As leader: ends a change that a former leader left half done, and promotes new voters that have caught up.
+/// On the leader, completes a membership change that a former leader left half done, and promotes new voters that have caught up.
 pub async fn take_care(raft: &Raft, reconfigure: &Reconfigure, pace: Duration) {
     let mut members = raft.server_metrics();
     loop {

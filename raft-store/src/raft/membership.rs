@@ -1,7 +1,7 @@
-//! Changes of the cluster's members: what may be changed when, as etcd has it. Pure: facts in, a change for Raft out.
+//! Membership changes: which changes are allowed when, as in etcd. Pure: it takes facts and returns a change for Raft.
 //!
-//! A member that is added as a voter starts as a learner; the leader promotes it once it has caught up. So an
-//! added member that never starts costs no quorum.
+//! A member that is added as a voter starts as a learner, and the leader promotes it once it has caught up. So an added member that never
+//! starts does not count towards the quorum.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/membership`.
 
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::types::{MemberInfo, Membership};
 use crate::{Error, Member, limits};
 
-/// A change of the members, as asked for.
+/// A requested membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
     Add {
@@ -22,7 +22,7 @@ pub enum Change {
         peer_urls: Vec<String>,
         is_learner: bool,
     },
-    /// A leader of version 0.2 refuses it as malformed.
+    /// Adds a witness. A leader of version 0.2 rejects this change as malformed.
     AddWitness {
         id: u64,
         peer_urls: Vec<String>,
@@ -43,7 +43,7 @@ pub enum Change {
         name: String,
         client_urls: Vec<String>,
         incarnation: u64,
-        /// Where it is reached from now on; none if that has not changed.
+        /// The member's new peer URLs, or `None` if they have not changed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         peer_urls: Option<Vec<String>>,
     },
@@ -80,15 +80,15 @@ pub struct Facts {
     pub leader: u64,
     /// Index of the leader's last entry.
     pub last_index: u64,
-    /// Up to which entry each follower's log agrees.
+    /// The index up to which each follower's log matches the leader's.
     pub matched: BTreeMap<u64, u64>,
-    /// Followers heard of lately.
+    /// The followers that the leader has heard from recently.
     pub active: BTreeSet<u64>,
 }
 
 pub type Step = ChangeMembers<u64, MemberInfo>;
 
-/// The members as clients are notified of them, in order of their ids.
+/// Returns the members as they are reported to clients, ordered by id.
 pub fn list(membership: &Membership) -> Vec<Member> {
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
     let member = |(id, info): (&u64, &MemberInfo)| Member {
@@ -114,7 +114,7 @@ fn unstarted(peer_urls: &[String], becomes_voter: bool) -> MemberInfo {
 }
 
 impl Change {
-    /// What Raft must change, or why the change is refused; nothing if all is as asked for.
+    /// Returns the step that Raft must take for this change, or `None` if it is already in effect. Fails if the change is not allowed.
     pub fn plan(&self, membership: &Membership, facts: &Facts) -> Result<Option<Step>, Error> {
         let view = View { membership, facts };
         match self {
@@ -143,7 +143,7 @@ impl Change {
         }
     }
 
-    /// Whether a leader of these members refuses the change because it is made already. Other changes may be made twice.
+    /// Returns whether a leader with these `members` rejects the change because it has already been made. Other changes are idempotent.
     pub fn is_refused_as_made(&self, members: &[Member]) -> bool {
         let find = |id: &u64| members.iter().find(|member| member.id == *id);
         match self {
@@ -157,7 +157,7 @@ impl Change {
     }
 }
 
-/// Checks that the URLs of a member are of the form that etcd takes, and puts them in order.
+/// Validates that a member's URLs have the form that etcd accepts, and returns them sorted.
 pub fn check_urls(urls: &[String]) -> Result<Vec<String>, Error> {
     let valid = |url: &String| {
         let Some((scheme, rest)) = url.split_once("://") else {
@@ -213,7 +213,7 @@ impl View<'_> {
         self.membership.voter_ids().any(|voter| voter == id)
     }
 
-    /// Voters, and those that will be.
+    /// Returns the voters, and the learners that will be promoted to voters.
     fn voting(&self) -> impl Iterator<Item = (u64, &MemberInfo)> {
         let voting = |(id, info): &(&u64, &MemberInfo)| self.is_voter(**id) || info.becomes_voter;
         self.membership
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_refused_as_etcd_refuses_them() {
+    fn membership_changes_are_rejected_as_etcd_rejects_them() {
         let three = membership(3, 0);
         let all = facts(&[2, 3], 1000);
         check(add(1, false), &three, &all, "AddNodes");
@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn a_witness_is_the_only_one_and_never_alone() {
+    fn cluster_has_at_most_one_witness_which_cannot_be_its_only_member() {
         let two = membership(2, 0);
         let nodes = two.nodes().map(|(id, info)| {
             (
@@ -500,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_are_checked() {
+    fn member_urls_are_validated() {
         let check = |url: &str, expect: bool| {
             let found = check_urls(&[url.to_owned()]);
             assert_eq!(found.is_ok(), expect, "{url}");

@@ -46,7 +46,7 @@ pub struct Peer {
     peers: Arc<Peers>,
     candidacy: Arc<Candidacy>,
     link: Arc<Link>,
-    /// Of its appends.
+    /// The connection lane that this client's appends use.
     lane: Lane,
     verifier: Arc<Verifier>,
 }
@@ -72,7 +72,7 @@ impl RaftNetworkFactory<C> for Network {
     }
 }
 
-/// Who calls whom.
+/// The ids of the calling member and of the called member.
 #[derive(Clone, Copy)]
 struct CallerAndTarget {
     from: u64,

@@ -1,8 +1,7 @@
-//! One Raft member in its own thread: openraft, the calls between members, the proposals, the leases and the reads
-//! share one small runtime.
+//! Runs one Raft member on its own thread: openraft, the calls between members, the proposals, the leases and the reads share one small
+//! runtime.
 //!
-//! A thread of its own keeps heartbeats on time whatever else the process does, and makes the hops between these
-//! tasks cheap.
+//! The dedicated thread keeps heartbeats on time whatever else the process does, and makes switches between these tasks cheap.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -52,21 +51,21 @@ use crate::{Leadership, limits};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// What Raft takes over.
+/// The storage whose ownership passes to Raft.
 pub struct Storage {
     pub log: LogStorage,
     pub state_machine: StateMachine,
 }
 
-/// Everything else that a member is made of.
+/// The components of a member other than its storage.
 pub struct Parts {
     pub config: Config,
     pub options: Options,
     pub me: LocalMember,
-    /// The members of a cluster that begins, if this is one of its founders.
+    /// The initial members of a new cluster, if this member is one of them.
     pub founders: Option<BTreeMap<u64, MemberInfo>>,
     pub network: Arc<dyn PeerNetwork>,
-    /// Where other members' snapshots are taken in.
+    /// The directory in which snapshots from other members are received.
     pub snapshots: PathBuf,
     pub integrity: Arc<Integrity>,
     pub log_kept: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
@@ -89,9 +88,9 @@ pub struct Node {
     pub peers: Arc<Peers>,
     pub prober: Arc<Prober>,
     pub reconfigure: Arc<Reconfigure>,
-    /// That of the member's thread.
+    /// The runtime of the member's thread.
     pub runtime: Handle,
-    /// Others know this member's name and addresses.
+    /// Whether this member has published its name and addresses to the other members.
     pub published: watch::Receiver<bool>,
     /// Why the member ended by itself.
     pub ended: watch::Receiver<Option<String>>,
@@ -99,7 +98,7 @@ pub struct Node {
     thread: Mutex<Option<Background>>,
 }
 
-/// What is known once the member runs.
+/// The handles that become available once the member is running.
 struct Running {
     prober: Arc<Prober>,
     reconfigure: Arc<Reconfigure>,
@@ -109,7 +108,7 @@ struct Running {
 type Started = oneshot::Sender<Result<Running, OpenError>>;
 
 impl Node {
-    /// Starts the member's thread and returns once Raft runs (not yet led).
+    /// Starts the member's thread, and returns once Raft is running. There may be no leader yet.
     pub async fn start(parts: Parts, storage: Storage) -> Result<Self, OpenError> {
         let (stop, stopped) = oneshot::channel();
         let (started, running) = oneshot::channel();
@@ -159,7 +158,7 @@ impl Drop for Node {
     }
 }
 
-/// Runs the member until it is stopped, or cannot go on: then says why.
+/// Runs the member until it is stopped or cannot continue. In the latter case it returns the reason.
 async fn run(
     parts: Parts,
     storage: Storage,
@@ -203,7 +202,7 @@ async fn run(
     why
 }
 
-/// If damaged data has stopped Raft, the next start repairs it.
+/// Returns the reason why Raft has stopped. If damaged data stopped it, the next start repairs the member.
 fn why_stopped(raft: &Raft, integrity: &Integrity, view: &ArcSwap<Applied>) -> String {
     let Err(error) = raft.metrics().borrow_watched().running_state.clone() else {
         return "Raft has stopped".to_owned();
@@ -214,7 +213,7 @@ fn why_stopped(raft: &Raft, integrity: &Integrity, view: &ArcSwap<Applied>) -> S
     format!("Raft has stopped: {error}")
 }
 
-/// Puts the member together; the tasks that are returned beside it do its work.
+/// Assembles the member, and also returns the tasks that do its work.
 async fn start(
     parts: Parts,
     storage: Storage,
@@ -403,7 +402,8 @@ async fn start_raft(network: Network, storage: Storage) -> Result<Raft, OpenErro
     raft.map_err(|error| failed(error.to_string()))
 }
 
-/// An initial member bootstraps its cluster; the only voter of an old one need not wait for an election timeout.
+/// Bootstraps the cluster if this is an initial member. The only voter of an existing cluster takes the lead without waiting for an
+/// election timeout.
 async fn take_lead(
     raft: &Raft,
     peers: &Peers,

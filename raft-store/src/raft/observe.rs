@@ -18,11 +18,11 @@ use crate::{Leadership, OpenError};
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 type ServerMetrics = openraft::metrics::RaftServerMetrics<TypeConfig>;
 
-/// What apply publishes.
+/// The watch channels on which the state machine publishes what it has applied.
 pub struct ApplyWatches {
     /// Term of the newest applied entry.
     pub term: watch::Receiver<u64>,
-    /// Its index.
+    /// The index of the newest applied entry.
     pub index: watch::Receiver<u64>,
     /// Members that were removed permanently.
     pub removed: watch::Receiver<BTreeSet<u64>>,
@@ -60,7 +60,7 @@ fn set_members(raft: &Raft, peers: &Peers, removed: &watch::Receiver<BTreeSet<u6
     peers.set_members(metrics.membership_config.membership(), removed);
 }
 
-/// Keeps the peers' addresses as the members say, from the moment a change is in the log.
+/// Keeps the peers' addresses in line with the membership, from the moment that a change is in the log.
 pub async fn watch_members(
     raft: &Raft,
     peers: &Peers,
@@ -91,19 +91,19 @@ pub async fn watch_members(
     }
 }
 
-/// Whether a quorum has answered the leader, or the leader was heard of, of late.
+/// Whether the leader has recently been answered by a quorum, or a follower has recently heard from the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Contact {
-    /// At that time it is to be looked at again, if there are others who vote.
+    /// Contact is established. It must be checked again at this time, which is set only if there are other voters.
     Until(Option<Instant>),
     Lost,
 }
 
-/// What other members a leader has.
+/// Whether this member leads, and whether it has other voters to lead.
 struct Others {
-    /// Some vote.
+    /// Whether this member leads and other members vote too.
     vote: bool,
-    /// It is this member that leads, or says so.
+    /// Whether this member is the leader, according to its own Raft state.
     leads: bool,
 }
 
@@ -124,7 +124,7 @@ fn look(metrics: &ServerMetrics, applied_term: &mut watch::Receiver<u64>) -> (Le
     (now, others)
 }
 
-/// As leader of others: whether a quorum answered within `limit`, which begins no earlier than `since`.
+/// Returns, for the leader of other voters, whether a quorum has answered within `limit`, counted from no earlier than `since`.
 fn contact(raft: &Raft, since: Instant, limit: Duration) -> Contact {
     let metrics = raft.data_metrics();
     let acked = metrics.borrow_watched().last_quorum_acked;
@@ -139,9 +139,9 @@ fn since_heard(heard: Instant, limit: Duration) -> Contact {
     }
 }
 
-/// Publishes the leader. This member counts as leader once it has applied an entry of its own term. One that no quorum has
-/// answered for two election timeouts knows of no leader, for another may lead by now; and neither does one that has not heard of its
-/// leader for so long: Raft itself names that one until there is another.
+/// Publishes the current leader. This member counts as leader once it has applied an entry of its own term. A leader that no quorum has
+/// answered for two election timeouts reports no leader, because another member may lead by now. So does a follower that has not heard from
+/// its leader for that long, although Raft keeps naming that leader until there is another.
 pub async fn watch_leadership(
     prober: &Prober,
     applied_term: &mut watch::Receiver<u64>,

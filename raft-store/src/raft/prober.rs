@@ -34,21 +34,21 @@ struct Probed {
     responds: bool,
     /// When the last probe failed.
     failed: Option<Instant>,
-    /// Empty for a member of version 0.3.
+    /// The member's last report, which is empty for a member of version 0.3.
     report: Report,
-    /// The most that it has reported.
+    /// The highest durable index that the member has reported.
     durable: Durable,
-    /// A committed index that it has not applied, and since when that is known.
+    /// A committed index that the member has not applied, and the time since which that is known.
     lacks: Option<(u64, Instant)>,
     lag_entries: u64,
     /// The cluster's commit index at the last probe, if the member responded to it.
     committed_before: Option<u64>,
-    /// It has applied all that was committed at the probe before the last.
+    /// Whether the member has applied everything that was committed at the second-to-last probe.
     keeps_up: bool,
 }
 
 impl Probed {
-    /// Whether it votes, acknowledges new entries, and could send its state to another member.
+    /// Returns whether the member votes, acknowledges new entries, and could send its state to another member.
     fn is_healthy(&self) -> bool {
         let report = &self.report;
         let is_repairing = report
@@ -63,7 +63,7 @@ impl Probed {
             && report.disk_hung.is_none()
     }
 
-    /// `committed` is the cluster's commit index from before the probe.
+    /// Records the member's response to a probe. `committed` is the cluster's commit index from before the probe.
     fn update(&mut self, report: Report, committed: u64) {
         if report.durable.repair_number != self.durable.repair_number
             || report.durable.index > self.durable.index
@@ -89,7 +89,7 @@ impl Prober {
         }
     }
 
-    /// Never returns.
+    /// Probes the other members periodically. Never returns.
     pub async fn run(&self) {
         let mut ticks = interval(limits::PROBE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -190,7 +190,7 @@ impl Prober {
         }
     }
 
-    /// The most that a member has reported as durable.
+    /// Returns the highest index that the member `id` has reported as durable.
     pub fn durable(&self, id: u64) -> Durable {
         self.members
             .lock()
@@ -300,7 +300,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_healthy_only_while_it_keeps_up() {
+    fn member_is_healthy_only_while_it_keeps_up_with_the_commit_index() {
         let mut member = Probed {
             responds: true,
             ..Probed::default()

@@ -17,21 +17,22 @@ use crate::peer::{Connection, Kind, PeerError, Reply};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Query {
-    /// For a [`Report`].
+    /// Requests a [`Report`].
     Report,
-    /// For a [`LogSummary`].
+    /// Requests a [`LogSummary`].
     Log,
-    /// For the hash at `revision`, which the caller had when it had applied entry `index`.
+    /// Requests the hash at `revision`, which the caller had when it had applied entry `index`.
     Hash {
         index: u64,
         revision: i64,
     },
-    /// The leader has found the member's data wrong.
+    /// Tells the member to stop, because the leader has found its data wrong.
     Stop {
         cause: String,
     },
     Repair(RepairOrder),
-    /// The member has lost entries that it had acknowledged, and the leader sends them again. Version 0.4 passes over this.
+    /// Tells the member that it has lost entries that it had acknowledged, and that the leader is sending them again. Version 0.4 ignores
+    /// this query.
     CatchUp {
         cause: String,
         /// The leader's newest committed entry.
@@ -39,13 +40,13 @@ pub enum Query {
     },
 }
 
-/// A leader lets a waiting member begin its repair. A majority without that member has just confirmed the leader.
+/// A leader's order that lets a waiting member begin its repair. A majority without that member has just confirmed the leader.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct RepairOrder {
     pub vote: Vote,
-    /// The leader's last entry. Nothing that the member acknowledged, and that still counts, comes after it.
+    /// The leader's last entry. No entry that the member acknowledged, and that is still valid, comes after it.
     pub goal: Option<LogId>,
-    /// The member's old data holds an entry that contradicts the leader's history.
+    /// Whether the member's old data holds an entry that contradicts the leader's history.
     #[serde(default)]
     pub diverged: bool,
 }
@@ -53,22 +54,22 @@ pub struct RepairOrder {
 /// The response to a probe. It needs neither the disk nor Raft's core.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Report {
-    /// Chosen at random by each start.
+    /// The id of the responding process, chosen at random at each start.
     pub process: u64,
-    /// As that process is configured.
+    /// The peer URLs that the responding process is configured with.
     pub peer_urls: Vec<String>,
     pub committed: u64,
     pub applied: u64,
     pub durable: Durable,
     pub disk_hung: Option<Duration>,
     pub hash_mismatch: bool,
-    /// It runs with a state that it cannot read completely.
+    /// Whether the member runs with a state that it cannot read completely.
     #[serde(default)]
     pub damaged: bool,
     #[serde(default)]
     pub missing_bytes: u64,
     pub repairs: Vec<Repair>,
-    /// The entry of the committed membership, and the caller's peer URLs in it.
+    /// The log id of the committed membership, and the caller's peer URLs in that membership.
     pub caller_urls: Option<(LogId, Vec<String>)>,
 }
 
@@ -87,7 +88,7 @@ pub enum Condition {
     Repairing,
 }
 
-/// What a leader verifies before it sends anything to a process.
+/// A summary of a member's log, which a leader verifies before it replicates anything to that member's process.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct LogSummary {
     pub condition: Condition,
@@ -95,7 +96,7 @@ pub struct LogSummary {
     pub committed: Option<EntryMark>,
     pub last: Option<EntryMark>,
     pub repair_number: u64,
-    /// The member changes its address by itself.
+    /// Whether the member may change its own address.
     pub may_move: bool,
 }
 
@@ -106,12 +107,12 @@ impl LogSummary {
 }
 
 impl Query {
-    /// None if the call is no query, or does not come from a member.
+    /// Parses a call as a query. Returns `None` if the call is not a query, or does not come from a member.
     pub fn parse(from: u64, kind: Kind, body: &[u8]) -> Option<Self> {
         (from != 0 && kind == Kind::Members).then(|| serde_json::from_slice(body).ok())?
     }
 
-    /// None if the member is too old to understand it.
+    /// Sends the query and returns the response, or `None` if the member's version is too old to understand it.
     pub async fn ask<T: DeserializeOwned>(
         &self,
         connection: &Connection,

@@ -1,4 +1,4 @@
-//! Changes of the members, carried out on the leader, one after the other.
+//! Executes membership changes on the leader, one at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,12 +18,12 @@ use crate::{Error, Leadership, Member};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// Lets one change after the other through.
+/// Serializes membership changes on the leader.
 pub struct Reconfigure {
     member: u64,
     election_timeout: Duration,
     turn: tokio::sync::Mutex<()>,
-    /// Since when this leader waits for a first sign of a follower.
+    /// The time since which this leader has been waiting for the first response of each follower, keyed by term and member id.
     awaited: Mutex<BTreeMap<(u64, u64), Instant>>,
 }
 
@@ -41,7 +41,7 @@ impl Reconfigure {
         self.turn.lock().await
     }
 
-    /// Carries out a change; the members after it. Only the leader can.
+    /// Executes a membership change, and returns the resulting members. It works only on the leader.
     pub async fn change(&self, raft: &Raft, change: &Change) -> Result<Vec<Member>, Error> {
         let _turn = self.turn().await;
         self.end_joint(raft).await?;
@@ -70,7 +70,8 @@ impl Reconfigure {
         matches!(step, Step::RemoveVoters(ids) if ids.contains(&self.member))
     }
 
-    /// A leader that is to be removed lets another one do it: so writes need not wait for an election timeout.
+    /// Transfers leadership from a leader that is to be removed, so that its successor makes the change and writes need not wait for an
+    /// election timeout.
     async fn hand_over(&self, raft: &Raft, membership: &Membership, facts: &Facts) -> Error {
         let Some(target) = best_successor(membership, facts) else {
             return Error::Unhealthy;
@@ -83,7 +84,7 @@ impl Reconfigure {
         }
     }
 
-    /// Ends a change of voters that a former leader began.
+    /// Completes a joint-consensus change of voters that a former leader began.
     pub async fn end_joint(&self, raft: &Raft) -> Result<(), Error> {
         let (membership, _) = self.look(raft)?;
         if membership.get_joint_config().len() > 1 {
@@ -92,7 +93,7 @@ impl Reconfigure {
         Ok(())
     }
 
-    /// Carries out what the leader decides by itself.
+    /// Executes a membership step that the leader has decided on by itself.
     pub async fn step(&self, raft: &Raft, step: Step) -> Result<(), Error> {
         // Removed voters do not stay as learners.
         raft.change_membership(step, false)
@@ -181,7 +182,7 @@ pub fn best_successor(membership: &Membership, facts: &Facts) -> Option<u64> {
         .max_by_key(|id| facts.matched.get(id).copied())
 }
 
-/// Has a change carried out by whoever leads now.
+/// Asks the current leader to execute a membership change.
 pub async fn ask_leader(
     raft: &Raft,
     peers: &Arc<Peers>,

@@ -1,7 +1,7 @@
-//! One member is one process: the one at the member's registered address (ADR 0096).
+//! Ensures that each member is exactly one process: the one at the member's registered address (ADR 0096).
 //!
-//! Votes and entries are only ever sent to that address. A process elsewhere is a copy, or the member after a move. It does not
-//! stand for election, and gets the address changed only if nothing responds at the old one.
+//! Votes and entries are only ever sent to that address. A process elsewhere is either a copy or the member after a move. It does not stand
+//! for election, and gets the address changed only if nothing responds at the old one.
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -19,13 +19,14 @@ use crate::{Error, Leadership, limits};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// Whether voters can form a majority without one of them. If they cannot, neither can two copies form two majorities.
+/// Returns whether the voters can form a majority without one of them. If they cannot, two copies of a member cannot form two majorities
+/// either.
 pub fn has_spare_voter(raft: &Raft) -> bool {
     raft.voter_ids().count() > 2
 }
 
-/// Whether the others have yet to commit this member's new address. They do so without it, because its former process may still
-/// be voting where the leader cannot see it.
+/// Returns whether the other members have yet to commit this member's new address. They commit it without this member, because its former
+/// process may still be voting where the leader cannot see it.
 pub fn move_is_uncommitted(raft: &Raft, member: u64) -> bool {
     let metrics = raft.server_metrics().borrow_watched().clone();
     let urls = |members: &StoredMembership| {
@@ -109,7 +110,8 @@ pub async fn check_move(prober: &Prober, change: &Change) -> Result<(), Error> {
     Ok(())
 }
 
-/// While no leader calls this process, finds out whether it is a copy, which ends, or has moved. Never returns.
+/// While no leader calls this process, finds out whether it is a copy of the member, in which case it stops, or the member after a move.
+/// Never returns.
 pub async fn keep_address(
     prober: &Prober,
     publish: &Change,
@@ -127,7 +129,7 @@ pub async fn keep_address(
     }
 }
 
-/// Why a copy ends. `urls` are the member's registered ones.
+/// Returns the message that explains why a copy of a member stops. `urls` are the member's registered peer URLs.
 pub fn copy_message(member: u64, urls: &[String]) -> String {
     format!(
         "this data directory is a copy of member {member:x}, which still responds at {}. If the member is to move here, stop it there first",

@@ -1,4 +1,4 @@
-//! What this member does for others: openraft's calls, and what only the leader can do.
+//! Handles the calls of other members: openraft's calls, and the requests that only the leader can serve.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -52,13 +52,13 @@ pub struct AboutLease {
     pub keys: bool,
 }
 
-/// What someone who wants to join is notified.
+/// The information about the cluster that is sent to a process that wants to join.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ClusterInfo {
     pub cluster: u64,
     pub members: Vec<(u64, MemberInfo)>,
     pub removed: Vec<u64>,
-    /// The newest format of data that the member reads; 0 from releases that read only the first.
+    /// The newest data format that the member can read. It is 0 for releases that read only the first format.
     #[serde(default)]
     pub format: u32,
 }
@@ -148,7 +148,7 @@ impl Service for PeerService {
     }
 }
 
-/// Refuses a call after a pause, since the caller repeats it at once.
+/// Rejects a call for lack of disk space. It pauses first, because the caller retries at once.
 async fn no_space(pause: Duration) -> Reply {
     tokio::time::sleep(pause).await;
     Err(Error::NoSpace)
@@ -175,7 +175,7 @@ impl PeerService {
         }
     }
 
-    /// A request for a vote, unless the candidate lacks an entry that is known to be committed.
+    /// Parses a vote request, and rejects it if the candidate lacks an entry that is known to be committed.
     fn candidate(&self, body: &[u8]) -> Result<VoteRequest, Error> {
         let request: VoteRequest = parse(body)?;
         if self.prober.integrity.may_lead(request.last_log_id) {
@@ -227,7 +227,8 @@ impl PeerService {
         json(&index)
     }
 
-    /// Ends this member rather than let a leader replace what it has applied. A leader of version 0.3 does not verify that.
+    /// Stops this member rather than let a leader replace entries that it has applied. A leader of version 0.3 does not check for that
+    /// itself.
     fn check_history(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), Error> {
         let committed = {
             let metrics = self.raft.metrics();
@@ -302,7 +303,7 @@ impl PeerService {
     }
 }
 
-/// Which batches of other members this leader has taken: one that is sent again must not enter the log again.
+/// The batches from other members that this leader has accepted, so that a retransmitted batch does not enter the log twice.
 #[derive(Default)]
 pub struct Accepted(Mutex<HashMap<(u64, u64), Sequences>>);
 
@@ -313,7 +314,7 @@ struct Sequences {
 }
 
 impl Accepted {
-    /// Whether the batch is new in this term.
+    /// Records a batch, and returns whether it is new in this term.
     fn note(&self, term: u64, origin: Origin) -> bool {
         let mut accepted = self.0.lock();
         // Earlier runs of a member send nothing more.
@@ -361,7 +362,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_is_taken_once_per_term() {
+    fn forwarded_batch_is_accepted_only_once_per_term() {
         let accepted = Accepted::default();
         let origin = |boot, sequence| Origin {
             member: 1,

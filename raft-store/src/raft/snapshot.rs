@@ -1,8 +1,8 @@
-//! Snapshots as openraft sees them: this member's own state to send, or another's that was received.
+//! Snapshots as openraft sees them: this member's own state to send, or another member's state that was received.
 //!
-//! To send one: take [`StateSnapshot::source`], send its `id`, and its stream from the offset that the other side
-//! names. To take one in: `DataDir::snapshots` and `snapshot::Receiver`, in chunks; then `Receiver::finish`, and hand
-//! [`StateSnapshot::received`] to `Raft::install_full_snapshot`.
+//! To send one, take [`StateSnapshot::source`], and send its `id` and then its stream from the offset that the receiver names. To receive
+//! one, write the chunks with `snapshot::Receiver` into `DataDir::snapshots`, call `Receiver::finish`, and pass [`StateSnapshot::received`]
+//! to `Raft::install_full_snapshot`.
 
 use std::io;
 use std::sync::Arc;
@@ -22,16 +22,16 @@ pub type RaftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, Sta
 /// The whole state at one log id.
 #[derive(Debug)]
 pub enum StateSnapshot {
-    /// Of this member: a pinned view, streamed when someone asks.
+    /// This member's own state: a pinned view that is streamed on request.
     Own(Arc<Source>),
-    /// Of another member: a file that was found whole.
+    /// Another member's state: a received file that has been verified.
     Received(Received),
-    /// Known to be durable here, but not pinned: nothing to send.
+    /// A state that is durable on this member but not pinned, so there is nothing to send.
     Durable,
 }
 
 impl StateSnapshot {
-    /// What to send to another member.
+    /// Returns the source from which this snapshot is sent to another member, if it has one.
     pub fn source(&self) -> Option<&Arc<Source>> {
         match self {
             StateSnapshot::Own(source) => Some(source),
@@ -39,7 +39,7 @@ impl StateSnapshot {
         }
     }
 
-    /// What was received, as openraft installs it.
+    /// Wraps a received snapshot in the form in which openraft installs it.
     pub fn received(received: Received) -> RaftSnapshot {
         RaftSnapshot {
             meta: meta_of(&received.summary.header),
@@ -55,16 +55,16 @@ pub fn meta_of(header: &Header) -> SnapshotMeta {
     }
 }
 
-/// What of the state is durable, and what is being sent.
+/// Tracks which snapshot of the state is durable, and which is being sent.
 #[derive(Debug, Default)]
 pub struct SnapshotState {
     pub durable: Option<SnapshotMeta>,
-    /// Kept until the next checkpoint, so that a transfer that was interrupted may go on.
+    /// The snapshot that is being sent. It is kept until the next checkpoint, so that an interrupted transfer can resume.
     pub sending: Option<Arc<Source>>,
 }
 
 impl SnapshotState {
-    /// Whether a member that takes in a snapshot needs the log behind it: then nothing may be purged now.
+    /// Returns whether a member that is receiving a snapshot needs the log entries after it, in which case nothing may be purged now.
     pub fn holds_log(&self) -> bool {
         self.sending.as_ref().is_some_and(|source| {
             Arc::strong_count(source) > 1 && source.taken.elapsed() < limits::SNAPSHOT_HOLDS_LOG
@@ -72,7 +72,7 @@ impl SnapshotState {
     }
 }
 
-/// Makes the state durable, so that the log before it may go.
+/// Makes the state durable, so that the log before it may be purged.
 pub struct SnapshotBuilder {
     pub engine: Arc<Engine>,
     pub disk: Arc<Disk>,

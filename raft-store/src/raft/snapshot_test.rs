@@ -1,4 +1,4 @@
-//! A member takes over another's state: nothing is lost, watchers go on, a damaged file changes nothing.
+//! Tests of installing another member's snapshot: nothing is lost, watchers continue, and a damaged file changes nothing.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -43,7 +43,7 @@ async fn bytes_of(store: &Store) -> Vec<u8> {
     bytes
 }
 
-/// A store with history, a lease, deletions and a floor.
+/// Creates a store with history, a lease, deletions and a compaction.
 async fn sample(dir: &Path) -> Store {
     let store = open(dir).await;
     for n in 0..300 {
@@ -96,7 +96,7 @@ async fn watched(watcher: &mut Watcher, until: i64) -> Vec<i64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_state_is_taken_over_and_watchers_go_on() {
+async fn watchers_continue_after_a_snapshot_is_installed() {
     let dirs = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (from, to) = (sample(dirs.0.path()).await, open(dirs.1.path()).await);
     for n in 0..120 {
@@ -157,7 +157,7 @@ async fn a_state_is_taken_over_and_watchers_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_or_foreign_snapshot_is_named_and_changes_nothing() {
+async fn damaged_or_foreign_snapshot_is_reported_and_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let store = sample(dir.path()).await;
     let bytes = bytes_of(&store).await;
@@ -210,7 +210,7 @@ async fn a_damaged_or_foreign_snapshot_is_named_and_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broken_stream_goes_on_with_the_same_bytes() {
+async fn interrupted_snapshot_stream_resumes_with_the_same_bytes() {
     let dir = tempfile::tempdir().unwrap();
     let store = sample(dir.path()).await;
     let raft = store.raft();

@@ -40,7 +40,7 @@ const APPLIED: &[u8] = b"raft-applied";
 const MEMBERSHIP: &[u8] = b"raft-membership";
 const REMOVED: &[u8] = b"raft-removed";
 
-/// What was applied, as readers see it: replaced as a whole after every batch.
+/// The applied state as readers see it. It is replaced as a whole after every batch.
 pub struct Applied {
     pub horizon: RevisionBounds,
     pub log_id: Option<LogId>,
@@ -52,19 +52,19 @@ pub struct Applied {
 /// Where apply publishes its results.
 pub struct Outputs {
     pub view: Arc<ArcSwap<Applied>>,
-    /// Those of the view that are known; held while the view is replaced.
+    /// The row cache of the view. Its lock is held while the view is replaced.
     pub rows: Arc<Mutex<Rows>>,
     pub proposals: Arc<Proposals>,
     pub hub: Arc<Hub>,
     pub lessor: Arc<Lessor>,
     pub tokens: Arc<Tokens>,
-    /// Notified of a write that finds it full.
+    /// The member's disk, which is notified when a write finds it full.
     pub disk: Arc<Disk>,
-    /// Notified of a write that finds the state damaged.
+    /// The member's repair records, which are notified when a write finds the state damaged.
     pub repairs: Arc<Repairs>,
     /// Term of the newest applied entry.
     pub term: watch::Sender<u64>,
-    /// Its index.
+    /// The index of the newest applied entry.
     pub index: watch::Sender<u64>,
     /// Members that were removed permanently.
     pub removed: watch::Sender<BTreeSet<u64>>,
@@ -81,7 +81,7 @@ pub struct StateMachine {
     membership: StoredMembership,
     kept: Arc<Mutex<SnapshotState>>,
     data_dir: Arc<DataDir>,
-    /// Something was applied since the start: the view shows the current state.
+    /// Whether anything has been applied since the start, so that the view shows the current state.
     runs: bool,
     outputs: Outputs,
     metrics: Metrics,
@@ -168,7 +168,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Members that are gone never come back: their ids are kept.
+    /// Records the ids of the members that `new` no longer contains, because removed members may never come back.
     fn note_removed(&mut self, new: &Membership) {
         let old = self.membership.membership().nodes().map(|(id, _)| *id);
         let gone: BTreeSet<u64> = old.filter(|id| new.get_node(id).is_none()).collect();
@@ -182,7 +182,8 @@ impl StateMachine {
         self.outputs.removed.send_replace(removed);
     }
 
-    /// Writes what was applied. After a flush that found the disk full, the engine refuses every batch whole until it has space.
+    /// Writes the applied changes to the engine. After a flush has found the disk full, the engine rejects every batch as a whole until it
+    /// has space.
     async fn commit(&mut self, applied: LogId) -> Result<(), EngineError> {
         self.mvcc.save(&mut self.writes);
         save_log_id(&mut self.writes, applied);
@@ -248,7 +249,7 @@ fn save_membership(writes: &mut WriteSet, membership: &StoredMembership) {
     writes.put(Family::Meta, MEMBERSHIP, raw);
 }
 
-/// Writes which entry the state holds, and which members the cluster has.
+/// Adds the id of the last applied entry and the cluster's membership to `writes`.
 pub fn save_applied(writes: &mut WriteSet, applied: LogId, membership: &StoredMembership) {
     save_log_id(writes, applied);
     save_membership(writes, membership);
@@ -426,7 +427,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Lets readers see the state, and `change` the rows that are known with it.
+    /// Publishes a new view of the state to readers, and updates the row cache with `change` at the same time.
     fn show(&mut self, change: impl FnOnce(&mut Rows, &WriteSet)) {
         self.runs = true;
         let applied = Arc::new(Applied {

@@ -1,4 +1,4 @@
-//! Handing a batch to the leader of one term, and what is known of it afterwards.
+//! Submits a batch to the leader of one term, and reports what is known of its outcome.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,18 +15,18 @@ use crate::peer::{Kind, Peers, encode_proposal};
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 type LeaderId = openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>;
 
-/// What became of a batch.
+/// The outcome of submitting a batch to a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Verdict {
-    /// It is committed.
+    /// The batch is committed.
     Accepted,
-    /// It is in no log and never will be.
+    /// The batch is in no log and never will be.
     Refused,
-    /// It may be in a log. An entry of a later term that is applied before it proves that it is lost.
+    /// The batch may be in a log. If an entry of a later term is applied before it, that proves that it is lost.
     Unknown,
 }
 
-/// Submits to this member, if it leads in `term`. Waits while it leads without hearing of a majority.
+/// Submits a proposal to the local Raft, if this member leads in `term`. It waits while the member leads without hearing from a majority.
 pub async fn submit_here(raft: &Raft, term: u64, proposal: Proposal) -> Verdict {
     let mut progress = raft.data_metrics();
     loop {
@@ -55,7 +55,7 @@ pub async fn submit_here(raft: &Raft, term: u64, proposal: Proposal) -> Verdict 
     }
 }
 
-/// Submits to another member.
+/// Submits a proposal to a remote leader.
 pub async fn submit_there(
     peers: &Arc<Peers>,
     leader: u64,

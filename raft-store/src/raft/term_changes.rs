@@ -6,10 +6,10 @@ use crate::codec::{Reader, put_u64};
 use crate::mvcc::engine::{EngineError, Family, Read, WriteSet};
 
 const ROW: &[u8] = b"raft-term-changes";
-/// Two for each change of term.
+/// The number of log ids that are kept, two for each change of term.
 const IDS_KEPT: usize = 512;
 
-/// Oldest first. Changes that version 0.4 has applied are missing.
+/// The log ids on both sides of the latest changes of term, oldest first. Changes that version 0.4 applied are missing.
 #[derive(Debug, Default)]
 pub struct TermChanges(pub Vec<LogId>);
 

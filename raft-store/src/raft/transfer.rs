@@ -1,5 +1,5 @@
-//! Carrying a whole state to a member that lags too far behind: in chunks, over a connection of its own, going on
-//! where it was interrupted.
+//! Transfers a snapshot of the whole state to a member that lags too far behind. It is sent in chunks over a separate connection, and
+//! resumes where it was interrupted.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,18 +22,18 @@ use crate::{Error, limits};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// How long a member may take over one chunk, and over the installation of the whole.
+/// The timeouts for a member to accept one chunk of a snapshot, and to install the whole snapshot.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// Ends a transfer.
+/// The message that ends a snapshot transfer.
 #[derive(Serialize, Deserialize)]
 pub struct End {
     pub id: u64,
     pub vote: Vote,
 }
 
-/// Sends a state and waits until the member has taken it over.
+/// Sends a snapshot, and waits until the member has installed it.
 pub async fn send(
     link: &Arc<Link>,
     verifier: &Verifier,
@@ -98,7 +98,7 @@ async fn timed<T>(
     }
 }
 
-/// The state that this member takes in, if any.
+/// The snapshot that this member is receiving, if any.
 pub struct Incoming {
     folder: PathBuf,
     cluster: u64,
@@ -114,7 +114,7 @@ impl Incoming {
         }
     }
 
-    /// Begins or resumes; returns the offset.
+    /// Begins or resumes receiving a snapshot, and returns the offset at which the sender must continue.
     pub async fn begin(&self, body: Bytes) -> Reply {
         let mut transfer = self.transfer.lock().await;
         let id = take_u64(&body, 0)?;
@@ -130,7 +130,7 @@ impl Incoming {
         Ok(serde_json::to_vec(&offset).expect("it is JSON").into())
     }
 
-    /// Of the state that is being taken in.
+    /// Returns the number of bytes received so far of the incoming snapshot.
     pub async fn received_bytes(&self) -> u64 {
         let transfer = self.transfer.lock().await;
         transfer
@@ -138,7 +138,7 @@ impl Incoming {
             .map_or(0, |(_, receiver)| receiver.offset())
     }
 
-    /// Takes in a chunk.
+    /// Receives one chunk of a snapshot.
     pub async fn chunk(&self, body: Bytes) -> Reply {
         let mut transfer = self.transfer.lock().await;
         let (id, offset) = (take_u64(&body, 0)?, take_u64(&body, 8)?);
@@ -158,7 +158,7 @@ impl Incoming {
         Ok(Bytes::new())
     }
 
-    /// Checks what was taken in and makes it this member's state.
+    /// Verifies the received snapshot, and installs it as this member's state.
     pub async fn end(&self, raft: &Raft, body: Bytes) -> Reply {
         let end: End = serde_json::from_slice(&body)
             .map_err(|error| Error::Storage(format!("malformed call: {error}")))?;

@@ -10,7 +10,8 @@ use crate::codec::DecodeError;
 use crate::command::Batch;
 
 openraft::declare_raft_types!(
-    /// One leader per term; entries carry command batches; responses travel beside Raft, from apply to the proposer.
+    /// openraft's type configuration: there is one leader per term, and entries carry batches of commands. Responses bypass Raft, and go
+    /// from apply to the proposer.
     pub TypeConfig:
         D = Proposal,
         R = (),
@@ -35,19 +36,19 @@ pub fn log_id(term: u64, index: u64) -> LogId {
 /// What the cluster's configuration says of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberInfo {
-    /// Empty until the member has started for the first time.
+    /// The member's name, which is empty until the member has started for the first time.
     pub name: String,
     pub peer_urls: Vec<String>,
-    /// Empty until the member has started for the first time.
+    /// The member's client URLs, which are empty until the member has started for the first time.
     pub client_urls: Vec<String>,
-    /// It was added as a voter: the leader promotes it once it has caught up.
+    /// Whether the member was added as a voter, so that the leader promotes it once it has caught up.
     #[serde(default)]
     pub becomes_voter: bool,
-    /// Chosen when the member's data directory was created; 0 until the member has published it. Data that was wiped and
-    /// recreated has another.
+    /// A number chosen when the member's data directory was created, or 0 until the member has published it. Data that was wiped and
+    /// recreated has a different one.
     #[serde(default)]
     pub incarnation: u64,
-    /// It votes, but gives leadership away. Version 0.2 reads it as an ordinary voter.
+    /// Whether the member is a witness, which votes but transfers leadership away. Version 0.2 reads it as an ordinary voter.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_witness: bool,
 }
@@ -66,7 +67,7 @@ pub struct Proposal(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     batch: Batch,
-    /// Its bytes: made once for all who send it.
+    /// The encoded batch, computed once for all senders.
     encoded: OnceLock<Bytes>,
 }
 
@@ -75,7 +76,7 @@ impl Proposal {
         &self.0.batch
     }
 
-    /// The batch; copied only if someone else still holds it.
+    /// Returns the batch, which is cloned only if it is still shared.
     pub fn into_batch(self) -> Batch {
         match Arc::try_unwrap(self.0) {
             Ok(shared) => shared.batch,
@@ -83,7 +84,7 @@ impl Proposal {
         }
     }
 
-    /// Its bytes, kept for the next who asks.
+    /// Returns the encoded batch, and caches it for later callers.
     pub fn encoded(&self) -> &Bytes {
         self.0.encoded.get_or_init(|| {
             let mut out = Vec::new();
@@ -92,7 +93,7 @@ impl Proposal {
         })
     }
 
-    /// Appends its bytes, kept or not.
+    /// Appends the encoded batch to `out`, whether or not it is cached.
     pub fn encode_to(&self, out: &mut Vec<u8>) {
         match self.0.encoded.get() {
             Some(encoded) => out.extend_from_slice(encoded),

@@ -1,5 +1,5 @@
-//! A leader verifies each process before it sends it anything, once for each connection and term (ADR 0095). Data cannot be
-//! exchanged under a member without its connections ending. So a member with another history never counts towards a majority.
+//! A leader verifies each member's process before it replicates anything to it, once for each connection and term (ADR 0095). A member's
+//! data cannot be swapped without its connections closing, so a member with a different history never counts towards a majority.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -25,13 +25,13 @@ use crate::repair::policy::{Admission, Follower, admit};
 
 pub struct Verifier {
     view: Arc<ArcSwap<Applied>>,
-    /// Set once Raft runs, which needs the network first.
+    /// The prober, which is set once Raft is running, because Raft needs the network first.
     pub prober: OnceLock<Arc<Prober>>,
-    /// The last decision about each member. A lasting one is logged once.
+    /// The last decision about each member, so that a decision that persists is logged only once.
     decided: Mutex<BTreeMap<u64, Admission>>,
 }
 
-/// Why nothing may be sent.
+/// The reason why the leader may not replicate to a member.
 #[derive(Debug, thiserror::Error)]
 pub enum Unverified {
     #[error(transparent)]
@@ -119,13 +119,13 @@ impl Verifier {
     }
 }
 
-/// The leader of `vote` in contact with one member.
+/// One verification of a member by the leader of `vote`.
 struct Call<'a> {
     prober: &'a Prober,
     connection: &'a Connection,
     member: u64,
     vote: Vote,
-    /// The decision about the member differs from the last one.
+    /// Whether the decision about the member differs from the previous one.
     is_news: bool,
 }
 
@@ -200,7 +200,7 @@ fn acknowledged(prober: &Prober, member: u64, vote: Vote) -> Acknowledged {
     }
 }
 
-/// Whether a majority, from now on, acknowledges this member as the leader of `vote`.
+/// Returns whether a majority confirms this member as the leader of `vote`, counting only acknowledgements from now on.
 async fn is_confirmed(prober: &Prober, vote: Vote) -> bool {
     let round = prober.raft.get_read_linearizer(ReadPolicy::ReadIndex);
     let round = tokio::time::timeout(PEER_RESPONSE_TIMEOUT / 2, round).await;

@@ -12,10 +12,11 @@ use crate::repair::Defect;
 use crate::repair::policy::{Action, Prospect, Verdict, decide};
 use crate::threads::spawn_blocking;
 
-/// A repair receives the leader's state as a file, and needs twice its size to build the database.
+/// The free disk space that a repair needs, as a multiple of the state's size: it receives the leader's state as a file, and needs twice
+/// that size to build the database.
 const STATES_PER_REPAIR: u64 = 3;
 
-/// Never returns.
+/// Periodically checks that the member's files exist and are undamaged. Never returns.
 pub async fn watch_files(prober: &Prober, view: &ArcSwap<Applied>) {
     let own = &prober.integrity;
     let mut damaged_since = None;
@@ -49,7 +50,7 @@ pub async fn watch_files(prober: &Prober, view: &ArcSwap<Applied>) {
     }
 }
 
-/// Writes deleted segments back. A member whose log has lost entries ends, because its acknowledgements no longer hold.
+/// Writes deleted log segments back. A member whose log has lost entries stops, because its acknowledgements no longer hold.
 async fn check_log(prober: &Prober) {
     const WRITTEN_BACK: &str =
         "files of the Raft log (*.log) were deleted, and were written back from the open files";
@@ -81,7 +82,7 @@ async fn check_log(prober: &Prober) {
     }
 }
 
-/// Flushes the state after a change of members. A start without the log then sees that there was one, and who can repair it.
+/// Flushes the state after a membership change. A start without the log then sees that there was a log, and which members can repair it.
 async fn flush_members(prober: &Prober) {
     let is_due = {
         let metrics = prober.raft.metrics();

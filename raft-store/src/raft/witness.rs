@@ -15,7 +15,7 @@ use crate::Leadership;
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// Gives leadership away whenever this member has it as a witness, again after each `retry`. Ends with Raft.
+/// Transfers leadership whenever this member leads as a witness, and tries again after each `retry` interval. Returns when Raft stops.
 pub async fn yield_leadership(
     raft: &Raft,
     reconfigure: &Reconfigure,

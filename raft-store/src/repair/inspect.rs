@@ -13,16 +13,17 @@ use crate::planted::{Bug, planted};
 use crate::raft::query::{Condition, LogSummary};
 use crate::raft::{LogId, Membership, load_applied};
 
-/// What a data directory holds.
+/// The result of inspecting a data directory.
 pub struct Inspection {
     pub verdict: Verdict,
-    /// The members in the flushed state. None if it cannot be read, or has applied nothing.
+    /// The membership in the flushed state, or `None` if the state cannot be read or has applied nothing.
     pub members: Option<Membership>,
     /// The history that can still be read, for the leader to compare with its own.
     pub summary: LogSummary,
 }
 
-/// Reads the whole log, and the state's own records. Fails only for another cause than damage. Blocks.
+/// Reads the whole log and the state's own records. Damage is reported in the result, and only other causes make this fail. This call
+/// blocks.
 pub fn inspect(data_dir: &DataDir) -> Result<(Inspection, Offline), OpenError> {
     let (flushed, state_damage) = match read_state(data_dir) {
         Ok(flushed) => (flushed, None),

@@ -1,7 +1,7 @@
-//! The decisions of self-repair (ADR 0095): what a member does about its own data, and what a leader does about a member's. Pure.
+//! The decisions of self-repair (ADR 0095): what a member does about its own data, and what a leader does about a member's data. Pure.
 //!
-//! Two rules shape them. No acknowledged write that a disk still holds is dropped without a lasting alarm. No defence stops a
-//! cluster that plain Raft keeps running, unless going on would break the first rule.
+//! Two rules shape them. First, no acknowledged write that a disk still holds is dropped without a persistent alarm. Second, no safeguard
+//! stops a cluster that plain Raft would keep running, unless continuing would break the first rule.
 
 use crate::damage::Damage;
 use crate::planted::{Bug, planted};
@@ -33,15 +33,15 @@ impl Verdict {
 /// Whether a member can be repaired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Prospect {
-    /// It has no other members, or none can reach it.
+    /// A repair is impossible: the cluster has no other members, or none can reach this member.
     Never,
-    /// The others have no healthy majority, or its disk has no space for their state.
+    /// A repair is not possible yet: the other members have no healthy majority, or this member's disk has no space for their state.
     Later,
     Now,
 }
 
 impl Prospect {
-    /// `healthy_others` counts the healthy voters except this member; `voters` counts all.
+    /// Returns the prospect of a repair. `healthy_others` counts the healthy voters except this member, and `voters` counts all voters.
     pub fn among(healthy_others: usize, voters: usize) -> Self {
         if 2 * healthy_others > voters || planted(Bug::CountAbsentVoters) {
             Self::Now
@@ -55,13 +55,13 @@ impl Prospect {
 pub enum Action {
     /// Take part in Raft with the data as it is.
     Run,
-    /// Give up the vote, and wait for the leader.
+    /// Stop voting, and wait for the leader to order a repair.
     AwaitRepair,
     /// Fail, and leave the data as it is.
     Refuse,
 }
 
-/// What a member does, at its start, while it runs, and while it waits.
+/// Decides what a member does about its data: at its start, while it runs, and while it waits for a repair.
 pub fn decide(verdict: &Verdict, prospect: Prospect) -> Action {
     match (verdict, prospect) {
         (Verdict::Whole, _) => Action::Run,
@@ -72,12 +72,12 @@ pub fn decide(verdict: &Verdict, prospect: Prospect) -> Action {
     }
 }
 
-/// What a leader knows about a member that it has not sent anything yet.
+/// What a leader knows about a member to which it has not replicated anything yet.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Follower {
     pub finding: Option<Finding>,
     pub awaits_repair: bool,
-    /// It has no data, or lacks entries that the leader has purged.
+    /// Whether the member needs a full copy of the state, because it has no data or lacks entries that the leader has purged.
     pub needs_copy: bool,
 }
 
@@ -86,7 +86,7 @@ pub enum Admission {
     Replicate,
     /// Replicate, after the member has learned what it lacks.
     CatchUp(Finding),
-    /// Once a majority confirms the leader, have the member end for a repair.
+    /// Once a majority confirms the leader, make the member stop for a repair.
     Stop(Finding),
     /// Once a majority confirms the leader, let the repair begin.
     Repair {
@@ -96,7 +96,7 @@ pub enum Admission {
     Withhold,
 }
 
-/// What a leader does with a member. `is_disputed` says that hashes differ, and no majority shows which is right.
+/// Decides what a leader does with a member. `is_disputed` means that hashes differ, and no majority shows which is right.
 pub fn admit(follower: Follower, is_disputed: bool) -> Admission {
     let diverged = matches!(follower.finding, Some(Finding::Diverged { .. }));
     match follower.finding {
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_gives_up_its_vote_only_if_it_is_invalid_or_a_repair_is_possible() {
+    fn member_stops_voting_only_if_its_vote_is_invalid_or_a_repair_is_possible() {
         let unusable = Verdict::Unusable(Damage::State(String::new()));
         for (verdict, never_later_now) in [
             (Verdict::Whole, [Run, Run, Run]),
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_replaces_only_what_raft_cannot_bring_up_to_date() {
+    fn leader_replaces_only_data_that_raft_cannot_bring_up_to_date() {
         use Admission::{CatchUp, Repair, Replicate, Stop, Withhold};
         let diverged = Finding::Diverged { index: 5 };
         let reverted = Finding::Reverted {

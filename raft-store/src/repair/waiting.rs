@@ -19,7 +19,7 @@ use crate::raft::query::{LogSummary, Query, RepairOrder, Report, json};
 const FIRST_ADVICE: Duration = Duration::from_secs(10);
 const ADVICE_PERIOD: Duration = Duration::from_secs(60);
 
-/// Who has called lately.
+/// The kind of caller that has recently contacted a member that waits for its repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Contact {
     Nobody,
@@ -31,13 +31,14 @@ pub enum Contact {
 struct Waiting {
     report: Report,
     summary: LogSummary,
-    /// A vote that the member gave, and has forgotten, can elect nobody after this.
+    /// The time after which a vote that the member granted and has forgotten can no longer elect anyone.
     votes_expire: Instant,
     contact: Mutex<Contact>,
     orders: mpsc::Sender<RepairOrder>,
 }
 
-/// Waits for a leader's order. Meanwhile `next` is asked from time to time, and any other action than to wait ends the wait.
+/// Waits for a leader's repair order. Meanwhile it calls `next` periodically, and stops waiting if that returns any action other than
+/// waiting.
 pub async fn await_leader(
     listeners: Vec<Box<dyn PeerListener>>,
     peers: &Arc<Peers>,

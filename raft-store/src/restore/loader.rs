@@ -1,4 +1,4 @@
-//! A new cluster from the history of another store, which the caller reads. It must not know that store's formats.
+//! Creates a new cluster from the history of another store, which the caller reads. This module must not know that store's formats.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,19 +17,20 @@ use crate::mvcc::txn::{move_lease, write_change};
 use crate::raft::{LogId, log_id};
 use crate::{EventKind, KeyValue, limits};
 
-/// Takes in the state of a member in the making.
+/// Loads the state of a member that is being created.
 pub struct Loader {
     engine: Engine,
     mvcc: Mvcc,
     writes: WriteSet,
-    /// Of the keys and values in `writes`.
+    /// The size of the keys and values in `writes`, in bytes.
     bytes: usize,
     last: Revision,
     // After the engine, which is in it.
     data_dir: DataDir,
 }
 
-/// As [`crate::restore`], with the state that `fill` loads. Members that load the same state must give the same `state_hash`.
+/// Creates a member like [`crate::restore`], with the state that `fill` loads. Members that load the same state must pass the same
+/// `state_hash`.
 pub fn restore_with<E: From<RestoreError>>(
     options: &RestoreOptions,
     state_hash: u32,
@@ -61,7 +62,7 @@ impl Loader {
         })
     }
 
-    /// Appends a change as a watch reports it. Its revision is that of the last one, or a later one.
+    /// Appends a change in the form in which a watch reports it. Its revision must not be lower than that of the previous change.
     pub fn change(&mut self, kind: EventKind, kv: KeyValue) -> Result<(), RestoreError> {
         let main = kv.mod_revision;
         if main < self.last.main.max(1) {
@@ -107,7 +108,7 @@ impl Loader {
         Ok(())
     }
 
-    /// Adds a lease. Its time begins when the cluster has a leader.
+    /// Adds a lease. Its TTL starts to run when the cluster has a leader.
     pub fn lease(&mut self, id: i64, ttl_seconds: i64) {
         let key = keys::lease_key(id).to_vec();
         self.writes.put(Family::Leases, key, number(ttl_seconds));
@@ -119,7 +120,7 @@ impl Loader {
         Arc::make_mut(&mut self.mvcc.auth).apply(&mut self.writes, change);
     }
 
-    /// Says that the history before `revision` is incomplete. The store's revision is no less.
+    /// Marks the history before `revision` as compacted, and raises the store's revision to at least `revision`.
     pub fn compacted(&mut self, revision: i64) {
         self.mvcc.horizon.compacted = revision;
         self.mvcc.horizon.revision = self.mvcc.horizon.revision.max(revision);

@@ -1,6 +1,6 @@
-//! The data of a member that does not run: read, and made a new cluster of one.
+//! Reads the data of a stopped member, and turns it into a new single-member cluster.
 //!
-//! All work is done on a copy of the state, which one rename puts in place. The next open removes a copy that was left.
+//! All work is done on a copy of the state, which one rename moves into place. The next open removes a leftover copy.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -40,22 +40,22 @@ impl Predecessor {
     }
 }
 
-/// What [`StoppedMember::found`] makes.
+/// The parameters of the cluster that [`StoppedMember::found`] creates.
 #[derive(Clone, Debug)]
 pub struct NewCluster {
-    /// Not 0, and not the id of any other cluster.
+    /// The new cluster's id, which must not be 0 or the id of any other cluster.
     pub cluster_id: u64,
-    /// Name and peer URLs of its only member.
+    /// The name and the peer URLs of the new cluster's only member.
     pub name: String,
     pub peer_urls: Vec<String>,
-    /// Its least revision. All history before is compacted, so that every watcher starts over.
+    /// The new cluster's minimum revision. All earlier history is compacted, so that every watcher starts over.
     pub revision: i64,
-    /// Keys and values that it has from its first moment.
+    /// The keys and values that the new cluster holds from the start.
     pub puts: Vec<(Bytes, Bytes)>,
 }
 
-/// A member's data with everything applied that is in its log, also what it does not know to be committed: that may
-/// have been acknowledged. Holds the directory's lock.
+/// A stopped member's data with its whole log applied, including entries that it does not know to be committed, because they may have been
+/// acknowledged. It holds the directory's lock.
 pub struct StoppedMember {
     engine: Engine,
     mvcc: Mvcc,
@@ -69,7 +69,7 @@ pub struct StoppedMember {
 }
 
 impl StoppedMember {
-    /// Fails unless the member itself would start with this data, were it alone. Writes nothing.
+    /// Fails unless the member would start with this data if it were the only member. Writes nothing.
     pub fn verify(path: &Path) -> Result<(), RestoreError> {
         let (found, _) = inspect(&lock(path)?)?;
         if is_whole(&found.verdict) {
@@ -88,12 +88,12 @@ impl StoppedMember {
         Err(error.into())
     }
 
-    /// Fails if the log or the state is damaged.
+    /// Opens a stopped member's data. Fails if the log or the state is damaged.
     pub fn open(path: &Path) -> Result<Self, RestoreError> {
         Self::read(path, false)
     }
 
-    /// Opens what can be read. Data that fails [`Self::verify`] may lack acknowledged writes.
+    /// Opens as much of a stopped member's data as can be read. Data that fails [`Self::verify`] may lack acknowledged writes.
     pub fn open_accepting_loss(path: &Path) -> Result<Self, RestoreError> {
         Self::read(path, true)
     }
@@ -126,9 +126,9 @@ impl StoppedMember {
         })
     }
 
-    /// Opens the data only if a restore or a forced new cluster made them a cluster of one that has never run.
+    /// Opens the data only if a restore or a forced new cluster made it a single-member cluster that has never run.
     ///
-    /// Other data are only read, so this works on a full disk. What is wrong with them is left for [`crate::Store::open`] to say.
+    /// Other data is only read, so this works on a full disk. Its defects are left for [`crate::Store::open`] to report.
     pub fn open_if_restored(path: &Path) -> Result<Option<Self>, RestoreError> {
         let Ok(Some(data_dir)) = DataDir::open_existing(path) else {
             return Ok(None);
@@ -163,19 +163,20 @@ impl StoppedMember {
         self.mvcc.horizon.revision
     }
 
-    /// The members as the newest entry has them.
+    /// Returns the members according to the newest log entry.
     pub fn members(&self) -> Vec<Member> {
         list_members(&self.membership)
     }
 
-    /// This member; without name and URLs if it was removed.
+    /// Returns this member, without a name and URLs if it was removed.
     pub fn own(&self) -> Member {
         let id = self.data_dir.identity.member_id;
         let own = self.members().into_iter().find(|member| member.id == id);
         own.unwrap_or_default()
     }
 
-    /// Known after [`crate::restore`] and [`force_new_cluster`], until [`Self::found`].
+    /// Returns the cluster that this data was restored from. It is known after [`crate::restore`] and [`force_new_cluster`], until
+    /// [`Self::found`] is called.
     pub fn predecessor(&self) -> Result<Option<Predecessor>, RestoreError> {
         let row = self.engine.get(Family::Meta, PREDECESSOR)?;
         Ok(row.and_then(|row| serde_json::from_slice(&row).ok()))
@@ -197,7 +198,7 @@ impl StoppedMember {
         Ok(found.kvs)
     }
 
-    /// Makes the data a new cluster of one. A crash leaves the old member, or all of the new cluster.
+    /// Turns the data into a new single-member cluster. A crash leaves either the old member or the complete new cluster.
     pub fn found(self, new: NewCluster) -> Result<(), RestoreError> {
         let mut writes = WriteSet::default();
         // An alarm would refuse the puts.
@@ -251,7 +252,7 @@ impl StoppedMember {
     }
 }
 
-/// Locks a member's directory, unless it holds only a part of a repair.
+/// Locks a member's directory. Fails if the directory holds only the partial data of a repair.
 fn lock(path: &Path) -> Result<DataDir, RestoreError> {
     let no_member = || RestoreError::NoMember(path.to_owned());
     if !path.is_dir() {
@@ -269,15 +270,15 @@ fn is_whole(verdict: &Verdict) -> bool {
     decide(verdict, Prospect::Never) == Action::Run
 }
 
-/// Makes a surviving member's data a new cluster of one, with new ids. Everything that is in its log is kept, also
-/// what it does not know to be committed: it may have been acknowledged. Whether there was anything to do; a member
-/// that is alone already is left as it is. Data that fails [`StoppedMember::verify`] is refused.
+/// Turns a surviving member's data into a new single-member cluster with new ids. Its whole log is kept, including entries that it does not
+/// know to be committed, because they may have been acknowledged. Returns whether anything changed: a member that is already alone is left
+/// as it is. Data that fails [`StoppedMember::verify`] is rejected.
 pub fn force_new_cluster(path: &Path) -> Result<bool, RestoreError> {
     StoppedMember::verify(path)?;
     force_new_cluster_accepting_loss(path)
 }
 
-/// As [`force_new_cluster`], with whatever can be read of damaged or wrong data.
+/// Works like [`force_new_cluster`], but uses whatever can be read of damaged or wrong data.
 pub fn force_new_cluster_accepting_loss(path: &Path) -> Result<bool, RestoreError> {
     let stopped = StoppedMember::open_accepting_loss(path)?;
     let (own, members) = (stopped.own(), stopped.members());
@@ -315,7 +316,7 @@ fn unexpected(error: impl std::fmt::Display) -> EngineError {
     EngineError::Io(error.to_string())
 }
 
-/// The inner error is the command's rejection.
+/// Applies one command to the state. The inner error means that the command was rejected.
 fn apply(
     mvcc: &mut Mvcc,
     engine: &Engine,
@@ -328,7 +329,7 @@ fn apply(
     Ok(outcome.map(drop))
 }
 
-/// Applies all that the log holds; the id of its last entry, and the newest members.
+/// Applies all entries of the log, and returns the id of the last entry and the newest membership.
 fn replay(engine: &Engine, log: &Offline) -> io::Result<(LogId, Membership)> {
     let failed = |error: EngineError| io::Error::other(error);
     let mut mvcc = Mvcc::load(engine).map_err(failed)?;

@@ -1,4 +1,4 @@
-//! Reading a snapshot file: block after block, every checksum looked at, damage named by its offset.
+//! Reads a snapshot file block by block, verifies every checksum, and reports damage with its offset.
 
 use std::fs::File;
 use std::io::{BufReader, Read};
@@ -16,7 +16,7 @@ use crate::mvcc::engine::Family;
 
 const BBOLT_MAGIC: u32 = 0xED0C_DAED;
 
-/// What a verified snapshot is, and how much it holds.
+/// The identity and size of a verified snapshot.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Summary {
     pub header: Header,
@@ -24,22 +24,23 @@ pub struct Summary {
     pub versions: u64,
     /// Bytes of the file.
     pub size: u64,
-    /// Over all rows: equal for equal states, whenever and by whom the snapshot was made.
+    /// A hash over all rows. It is equal for equal states, regardless of when and by which member the snapshot was made.
     pub hash: u32,
-    /// The checksum at the end.
+    /// The checksum at the end of the file.
     pub digest: [u8; DIGEST],
 }
 
-/// Takes in the rows of one block.
+/// A callback that receives the rows of one block.
 pub type TakeRows<'a> = dyn FnMut(Family, Vec<(Bytes, Bytes)>) -> Result<(), SnapshotError> + 'a;
 
-/// Reads a snapshot through and checks everything. With `skip_digest` the checksum at the end may be wrong or absent
-/// (a copy of a file whose blocks are whole).
+/// Reads a whole snapshot and verifies it. With `skip_digest`, the final checksum may be wrong or absent, as in a copy of a file whose
+/// blocks are intact.
 pub fn verify(path: &Path, skip_digest: bool) -> Result<Summary, SnapshotError> {
     read(path, skip_digest, &mut |_, _| Ok(()))
 }
 
-/// As [`verify`]; hands the rows to `take` on the way. They mean nothing until all of them were found whole.
+/// Verifies a snapshot like [`verify`], and passes its rows to `take` as they are read. The rows must not be trusted until the whole file
+/// has been verified.
 pub fn read(
     path: &Path,
     skip_digest: bool,
@@ -130,7 +131,7 @@ impl Blocks {
         Ok(())
     }
 
-    /// What a snapshot begins with.
+    /// Reads the header at the start of the snapshot.
     fn header(&mut self) -> Result<Header, SnapshotError> {
         let mut magic = [0; MAGIC.len()];
         self.fill(&mut magic)?;
@@ -179,7 +180,7 @@ impl Blocks {
             .map_err(|error| self.damaged(start, error.0))
     }
 
-    /// The checksum behind the last block, compared with what was read.
+    /// Reads the checksum after the last block, and compares it with the bytes that were read.
     fn digest(&mut self) -> Result<[u8; DIGEST], SnapshotError> {
         let start = self.offset;
         let mut digest = [0; DIGEST];

@@ -1,7 +1,7 @@
-//! How a snapshot is written: a magic word, blocks each with its checksum, and the SHA-256 of all before it.
+//! The snapshot format: a magic word, blocks that each have a checksum, and the SHA-256 of all preceding bytes.
 //!
-//! The end block says how many rows and bytes there were, so that a file cut at a block's end is noticed; padding
-//! makes the length 32 more than a multiple of 512, by which etcd's own client knows that a checksum is there.
+//! The end block records the number of rows and bytes, so that a file truncated at a block boundary is detected. Padding makes the length
+//! 32 more than a multiple of 512, which tells etcd's own client that a checksum is present.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -12,21 +12,21 @@ use crate::raft::StoredMembership;
 
 /// The first bytes of every snapshot.
 pub const MAGIC: [u8; 8] = *b"XBCSNAP\n";
-/// The format of a store that never had users or roles.
+/// The snapshot format version of a store that never had users or roles.
 pub const FORMAT: u32 = 1;
-/// Kind, length of the payload, checksum of both and of the payload: four bytes each, little-endian.
+/// The size of a block header: the kind, the payload's length, and a checksum of both and of the payload, each four bytes little-endian.
 pub const BLOCK_HEADER: usize = 12;
-/// Bytes of the checksum at the very end.
+/// The size in bytes of the checksum at the end of a snapshot.
 pub const DIGEST: usize = 32;
-/// etcd's client expects the length to be [`DIGEST`] more than a multiple of this.
+/// The sector size. etcd's client expects a snapshot's length to be [`DIGEST`] more than a multiple of it.
 pub const SECTOR: u64 = 512;
 
-/// What a snapshot is of; its first block, as JSON.
+/// The header that describes a snapshot. It is the first block, encoded as JSON.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Header {
     pub format: u32,
     pub cluster_id: u64,
-    /// The member that made it.
+    /// The id of the member that created the snapshot.
     pub member_id: u64,
     /// Term and index of the last entry that the state holds.
     pub term: u64,
@@ -36,11 +36,11 @@ pub struct Header {
     pub compacted: i64,
 }
 
-/// What a whole snapshot held.
+/// The totals of a whole snapshot's content.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
     pub rows: u64,
-    /// Of keys and values.
+    /// The total size of the keys and values, in bytes.
     pub bytes: u64,
 }
 
@@ -57,7 +57,7 @@ pub enum Block {
 const HEADER: u32 = 1;
 const ROWS: u32 = 2;
 const PADDING: u32 = 3;
-/// Ends the blocks.
+/// The kind of the last block of a snapshot.
 pub const END: u32 = 4;
 
 /// Appends a block with its header.
@@ -117,7 +117,7 @@ impl Rows {
     }
 }
 
-/// Appends padding and the end block behind `written` bytes; then only the checksum follows.
+/// Appends the padding and the end block to a snapshot of `written` bytes. Only the checksum follows them.
 pub fn put_end(out: &mut Vec<u8>, written: u64, totals: Totals) {
     let mut payload = Vec::new();
     put_u64(&mut payload, totals.rows);
@@ -173,7 +173,7 @@ fn decode_rows(payload: Bytes) -> Result<Block, DecodeError> {
     Ok(Block::Rows(family, rows))
 }
 
-/// A block as arbitrary bytes might have it: the first one is its kind, the checksum is right. Whether it was taken.
+/// Decodes arbitrary bytes as a block, with the first byte as its kind and a correct checksum. Returns whether the block was accepted.
 pub fn decode_foreign_block(data: &Bytes) -> bool {
     let Some(kind) = data.first() else {
         return false;
@@ -182,7 +182,7 @@ pub fn decode_foreign_block(data: &Bytes) -> bool {
     decode_block(kind, checksum(kind, &payload), payload).is_ok()
 }
 
-/// The payload of a block of rows behind its kind.
+/// Encodes a block of rows as its kind byte followed by its payload.
 pub fn encode_rows(family: Family, rows: &[(&[u8], &[u8])]) -> Vec<u8> {
     let mut block = Rows::new(family);
     rows.iter().for_each(|(key, value)| block.push(key, value));
@@ -198,7 +198,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn foreign_bytes_never_panic(kind in 0..6u32, raw: Vec<u8>) {
+        fn decoding_arbitrary_bytes_as_a_block_never_panics(kind in 0..6u32, raw: Vec<u8>) {
             let sum = checksum(kind, &raw);
             let _ = decode_block(kind, sum, raw.into());
         }
@@ -226,7 +226,7 @@ mod tests {
         }
 
         #[test]
-        fn the_end_fills_a_sector(written in 0..5000u64, rows: u64, bytes: u64) {
+        fn end_block_pads_the_snapshot_to_a_sector_boundary(written in 0..5000u64, rows: u64, bytes: u64) {
             let mut out = Vec::new();
             put_end(&mut out, written, Totals { rows, bytes });
             prop_assert_eq!((written + out.len() as u64) % SECTOR, 0);

@@ -1,4 +1,4 @@
-//! What the fuzzer feeds to the reader of snapshot files: a whole one, and edited ones whose checksums are right again.
+//! Fuzzing inputs for the reader of snapshot files: a valid file, and mutated files whose checksums have been corrected.
 
 use sha2::{Digest, Sha256};
 
@@ -34,7 +34,7 @@ pub fn sample_file() -> Vec<u8> {
     out
 }
 
-/// Makes the checksums of all blocks that are whole right, and that of the file behind them.
+/// Corrects the checksums of all complete blocks, and the file's checksum after them.
 pub fn fix_checksums(file: &mut Vec<u8>) {
     let mut at = MAGIC.len();
     while let Some(raw) = file.get(at..).and_then(<[u8]>::first_chunk::<BLOCK_HEADER>) {

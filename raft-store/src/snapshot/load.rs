@@ -1,4 +1,4 @@
-//! From a snapshot file to a state directory: built beside the current one, durable before anyone looks at it.
+//! Builds a state directory from a snapshot file, beside the current state, and makes it durable before it is used.
 
 use std::path::Path;
 
@@ -6,8 +6,8 @@ use super::SnapshotError;
 use super::file::{self, Summary};
 use crate::engine::{Bulk, Engine};
 
-/// Builds a database in the empty or absent directory `to` from the file. Every checksum was found right when it
-/// returns; on an error the directory is worth nothing.
+/// Builds a database from the snapshot file in the empty or absent directory `to`. On success every checksum has been verified; after an
+/// error the directory is unusable.
 pub fn load(
     path: &Path,
     skip_digest: bool,

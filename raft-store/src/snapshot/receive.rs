@@ -1,4 +1,4 @@
-//! Taking a snapshot in, chunk by chunk: a broken transfer goes on where it stopped; what is whole is verified.
+//! Receives a snapshot chunk by chunk. An interrupted transfer resumes where it stopped, and a complete snapshot is verified.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Seek, SeekFrom, Write};
@@ -16,8 +16,8 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// Begins or resumes taking in the snapshot that its sender calls `id`, in `folder`. Files of other transfers are
-    /// removed: a member takes in one at a time. Ask [`Receiver::offset`] where the sender shall begin.
+    /// Begins or resumes receiving the snapshot that its sender calls `id`, in `folder`. Files of other transfers are removed, because a
+    /// member receives one snapshot at a time. [`Receiver::offset`] tells where the sender must begin.
     pub fn begin(folder: &Path, id: u64) -> Result<Self, SnapshotError> {
         let path = folder.join(format!("{id:016x}.part"));
         let open = || -> io::Result<(File, u64)> {
@@ -47,13 +47,13 @@ impl Receiver {
         }
     }
 
-    /// Bytes that are here: the offset of the next chunk.
+    /// Returns the number of bytes received so far, which is the offset of the next chunk.
     pub fn offset(&self) -> u64 {
         self.received
     }
 
-    /// Takes in the chunk that begins at `offset`. One that does not follow is refused, and the transfer can go on
-    /// at [`Receiver::offset`].
+    /// Writes the chunk that begins at `offset`. A chunk that does not follow the previous one is rejected, and the transfer can resume at
+    /// [`Receiver::offset`].
     pub fn write(&mut self, offset: u64, chunk: &[u8]) -> Result<(), SnapshotError> {
         if offset != self.received {
             return Err(SnapshotError::Damaged {
@@ -103,7 +103,7 @@ impl Receiver {
     }
 }
 
-/// A snapshot that was found whole. The file goes with it.
+/// A received snapshot that has been verified. Its file is deleted when this value is dropped.
 #[derive(Debug)]
 pub struct Received {
     pub path: PathBuf,
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn chunks_follow_each_other_and_a_broken_transfer_goes_on() {
+    fn chunks_must_be_consecutive_and_an_interrupted_transfer_resumes() {
         let dir = tempfile::tempdir().unwrap();
         let mut receiver = Receiver::begin(dir.path(), 1).unwrap();
         receiver.write(0, b"abc").unwrap();

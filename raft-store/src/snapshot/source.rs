@@ -1,6 +1,6 @@
-//! Where a snapshot comes from: a pinned view of one moment, streamed block by block while the store goes on.
+//! The source of a snapshot: a pinned point-in-time view, streamed block by block while the store keeps running.
 //!
-//! The same source gives the same bytes each time, so that a stream that was interrupted goes on at an offset.
+//! The same source yields the same bytes each time, so an interrupted stream can resume at an offset.
 
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -21,7 +21,7 @@ use crate::{Error, limits, threads};
 
 /// A consistent state of this member. Holding one keeps its rows on disk.
 pub struct Source {
-    /// Chosen by chance: names these very bytes to whom they are sent.
+    /// A random id that identifies exactly these bytes to their receiver.
     pub id: u64,
     pub header: Header,
     pub taken: Instant,
@@ -39,7 +39,7 @@ impl std::fmt::Debug for Source {
 }
 
 impl Source {
-    /// The state that `view` shows. An engine that nothing was applied to yet has none to send.
+    /// Creates a source for the state that `view` shows. Returns `None` if nothing has been applied to the engine yet.
     pub fn new(
         cluster_id: u64,
         member_id: u64,
@@ -71,7 +71,7 @@ impl Source {
         }))
     }
 
-    /// Bytes of the whole snapshot. The first call reads the state through: call it where blocking is allowed.
+    /// Returns the size of the whole snapshot in bytes. The first call reads the whole state, so call it where blocking is allowed.
     pub fn size(&self) -> Result<u64, EngineError> {
         if let Some(size) = self.size.get() {
             return Ok(*size);
@@ -85,7 +85,7 @@ impl Source {
         Ok(*self.size.get_or_init(|| size))
     }
 
-    /// Produces all but the checksum at the end, in pieces of about a block.
+    /// Writes the snapshot, except for its final checksum, to `sink` in chunks of about one block.
     fn write(
         &self,
         sink: &mut dyn FnMut(Vec<u8>) -> Result<(), EngineError>,

@@ -7,7 +7,7 @@ use crate::mvcc::alarm;
 use crate::*;
 
 impl Store {
-    /// The alarms of all members that are on.
+    /// Returns the active alarms of all members.
     pub async fn alarms(&self) -> Result<AlarmResponse, Error> {
         self.inner.read_index.wait().await?;
         Ok(AlarmResponse {
@@ -16,8 +16,8 @@ impl Store {
         })
     }
 
-    /// The alarms that this member knows to be on, without asking anyone. A member whose disk blocks writes is listed with
-    /// NOSPACE for as long as it does, so that etcd's tools show why.
+    /// Returns the active alarms that this member knows of, without contacting other members. A member whose disk blocks writes is listed
+    /// with NOSPACE for as long as it does, so that etcd's tools show why.
     pub fn known_alarms(&self) -> Vec<Alarm> {
         let mut alarms = self.inner.view.load().alarms.list();
         for member_id in self.inner.disk.members(|notice| notice.blocks_writes) {
@@ -35,13 +35,13 @@ impl Store {
         self.inner.disk.refuses_writes() || self.inner.view.load().alarms.has(AlarmKind::NoSpace)
     }
 
-    /// This member's disk.
+    /// Returns the status of this member's disk.
     pub fn disk_status(&self) -> DiskStatus {
         self.inner.disk.status()
     }
 
-    /// The same member, for the few writes that must go on while disks are low: they may use its reserve of disk space. An alarm
-    /// refuses them like all others.
+    /// Returns a handle to the same member for the few writes that must continue while disks are low. They may use its reserved disk space,
+    /// but an alarm rejects them like all other writes.
     pub fn with_reserve(&self) -> Store {
         Store {
             uses_reserve: true,
@@ -49,8 +49,8 @@ impl Store {
         }
     }
 
-    /// For this long, other programs get a little of the reserve whenever the disk is full: one that frees space may have to
-    /// write first.
+    /// Releases a little of the reserved disk space to other programs whenever the disk is full, for `duration`. A program that frees space
+    /// may have to write first.
     pub fn share_reserve(&self, duration: Duration) {
         self.inner.disk.share_reserve(duration);
     }
@@ -116,7 +116,7 @@ impl Store {
         Err(Error::NoSpace)
     }
 
-    /// Nothing is read from a cluster or a member that is known to be corrupt.
+    /// Fails if the cluster or this member is known to be corrupt, so that nothing is read from it.
     pub(super) fn check_whole(&self) -> Result<(), Error> {
         if self.inner.view.load().alarms.has(AlarmKind::Corrupt)
             || self.inner.node.prober.integrity.is_ending()

@@ -1,5 +1,5 @@
-//! A member that joins, or waits for its repair, expects the leader's call. No call comes if the member has moved, is a copy, or was
-//! removed, so it asks the others what they know of it.
+//! A member that joins, or waits for its repair, expects a call from the leader. No call comes if the member has moved, is a copy, or was
+//! removed, so it asks the other members about its status.
 
 use tokio::task::JoinHandle;
 
@@ -9,7 +9,8 @@ use crate::peer::{Peers, Rejection};
 use crate::raft::{Membership, Node, attributes, copy_message, move_is_rejected};
 use crate::{Bootstrap, OpenError, limits};
 
-/// Has a new address registered. Returns only if this process can never be repaired.
+/// Asks the other members about this member, and has its new address registered if it has moved. Returns only if this process can never be
+/// repaired.
 pub async fn announce(startup: &Startup, members: Option<&Membership>, peers: &Peers) -> OpenError {
     let (config, me, urls) = (&startup.config, peers.me, known_urls(startup, members));
     let mut own = config.peer_urls.clone();
@@ -39,7 +40,7 @@ pub async fn announce(startup: &Startup, members: Option<&Membership>, peers: &P
     }
 }
 
-/// Ends a member that is removed before any leader has reached it. It has no list of members yet, so it calls nobody otherwise.
+/// Stops a member that is removed before any leader has reached it. It has no membership list yet, so it would otherwise call nobody.
 pub fn watch_for_removal(startup: &Startup, node: &Node) -> JoinHandle<()> {
     let (network, urls) = (startup.network.clone(), known_urls(startup, None));
     let (peers, mut ended) = (node.peers.clone(), node.ended.clone());
@@ -61,7 +62,8 @@ pub fn watch_for_removal(startup: &Startup, node: &Node) -> JoinHandle<()> {
     })
 }
 
-/// Where other members may be. The state may be unreadable, and the other sources outdated.
+/// Returns all URLs at which other members may be. It combines several sources, because the state may be unreadable and the others may be
+/// outdated.
 fn known_urls(startup: &Startup, members: Option<&Membership>) -> Vec<String> {
     let mut urls = startup.options.known_peer_urls.clone();
     if let Some(members) = members {

@@ -15,17 +15,18 @@ use crate::peer::Kind;
 use crate::raft::ClusterInfo;
 use crate::*;
 
-/// Tokens that a member remembers. Beyond it those that were idle longest go, and their clients authenticate again.
+/// The maximum number of tokens that a member remembers. Beyond it the longest-idle tokens are evicted, and their clients authenticate
+/// again.
 const TOKENS_LIMIT: usize = 100_000;
 
 impl Store {
-    /// The rows as this member has applied them.
+    /// Returns the auth rows as this member has applied them.
     pub fn auth_rows(&self) -> Arc<AuthRows> {
         self.inner.view.load().auth.clone()
     }
 
-    /// The same member, for a request that this version of the rows has authorized. Its reads and writes of keys fail with
-    /// [`Error::Fenced`], and change nothing, if authorization is enabled and another version holds by then.
+    /// Returns a handle to the same member for a request that `auth_version` of the auth rows has authorized. Its reads and writes of keys
+    /// fail with [`Error::Fenced`], and change nothing, if authorization is enabled and another version is current by then.
     pub fn authorized_by(&self, auth_version: u64) -> Store {
         Store {
             auth_version,
@@ -33,9 +34,10 @@ impl Store {
         }
     }
 
-    /// Replaces the rows. Before the first change, [`Self::members_without_auth`] must be empty.
+    /// Replaces the auth rows. Before the first change, [`Self::members_without_auth`] must be empty.
     ///
     /// # Errors
+    ///
     /// [`Error::Fenced`] if `old` is no longer the newest version.
     pub async fn replace_auth_rows(
         &self,
@@ -54,7 +56,7 @@ impl Store {
             .map(drop)
     }
 
-    /// The members that do not respond, or whose release could not apply a change of the rows.
+    /// Returns the members that do not respond, or whose release could not apply a change of the auth rows.
     pub async fn members_without_auth(&self) -> Result<Vec<Member>, Error> {
         let (peers, timeout) = (&self.inner.node.peers, self.inner.config.request_timeout());
         let mut others = self.members(true).await?;
@@ -74,7 +76,7 @@ impl Store {
             .collect())
     }
 
-    /// Has every member remember a token, until it is unused there for `ttl`. Tokens are in no snapshot.
+    /// Makes every member remember a token until it has been unused on that member for `ttl`. Tokens are not included in snapshots.
     pub async fn add_auth_token(
         &self,
         digest: Bytes,
@@ -89,7 +91,7 @@ impl Store {
         self.propose(Command::AuthToken(token)).await.map(drop)
     }
 
-    /// The claims of a token, which counts as a use.
+    /// Returns the claims of a token. The lookup counts as a use of the token.
     pub fn auth_token(&self, digest: &[u8]) -> Option<Bytes> {
         self.inner.tokens.get(digest, Instant::now())
     }
@@ -99,7 +101,8 @@ impl Store {
         Ok(attached_keys(&self.inner.view.load().snapshot, id).map_err(Failure::from)?)
     }
 
-    /// A store without such rows writes its log as releases without them do.
+    /// Wraps a command with this handle's auth version. A store without auth rows leaves it unwrapped, so that it writes its log as
+    /// releases without auth do.
     pub(super) fn with_auth_version(&self, command: Command) -> Command {
         match self.inner.view.load().auth.version {
             0 => command,
@@ -154,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_lives_while_it_is_used() {
+    fn token_does_not_expire_while_it_is_used() {
         let (tokens, start) = (Tokens::default(), Instant::now());
         tokens.add(
             &AuthToken {

@@ -12,17 +12,17 @@ use crate::{Error, Store, limits};
 /// How much history is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// What is younger than this.
+    /// Keeps the history that is younger than this duration.
     Periodic(Duration),
-    /// This many revisions.
+    /// Keeps this many revisions of history.
     Revision(i64),
 }
 
-/// What was seen, and what was compacted.
+/// The revisions that auto-compaction has observed, and how far it has compacted.
 #[derive(Debug)]
 struct History {
     policy: AutoCompaction,
-    /// Revisions at past looks, oldest first.
+    /// The revision at each past check, oldest first.
     seen: VecDeque<(Instant, i64)>,
     compacted: i64,
     last: Option<Instant>,
@@ -46,7 +46,8 @@ impl History {
         }
     }
 
-    /// Time between two looks: for periods a tenth, so that a compaction is at most that much late.
+    /// Returns the interval between checks. In periodic mode it is a tenth of the compaction interval, so that a compaction is at most that
+    /// much late.
     fn look_interval(&self) -> Duration {
         match self.policy {
             AutoCompaction::Periodic(_) => self.interval() / 10,
@@ -55,7 +56,7 @@ impl History {
         .max(Duration::from_millis(1))
     }
 
-    /// A look at the store; the revision to compact at, if it is time.
+    /// Records the store's current `revision`, and returns the revision to compact at if a compaction is due.
     fn look(&mut self, now: Instant, revision: i64) -> Option<i64> {
         let target = match self.policy {
             AutoCompaction::Revision(kept) => revision - kept,
@@ -129,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_period_of_history_is_kept() {
+    fn periodic_compaction_keeps_the_configured_period_of_history() {
         let start = Instant::now();
         let minutes = |n: u64| start + Duration::from_secs(60 * n);
         let mut history = History::new(AutoCompaction::Periodic(Duration::from_secs(1200)));
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_of_revisions_is_kept() {
+    fn revision_compaction_keeps_the_configured_number_of_revisions() {
         let now = Instant::now();
         let mut history = History::new(AutoCompaction::Revision(1000));
         assert_eq!(history.look(now, 900), None);

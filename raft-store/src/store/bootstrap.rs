@@ -18,12 +18,12 @@ use crate::peer::{Kind, PeerNetwork, introduce};
 use crate::raft::{ClusterInfo, MemberInfo};
 use crate::{Bootstrap, Config, OpenError};
 
-/// How long members that are to be asked may take to respond.
+/// The timeout for other members to respond during bootstrap.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a cluster that should exist is asked before its absence is an error.
+/// The number of attempts to reach a cluster that should exist, before its absence is an error.
 const ASK_ATTEMPTS: u32 = 6;
 
-/// Ids of cluster and member for a data directory that is made now.
+/// Returns the cluster id and the member id for a new data directory.
 pub async fn identity(
     config: &Config,
     network: &Arc<dyn PeerNetwork>,
@@ -52,7 +52,7 @@ pub async fn identity(
     }
 }
 
-/// The founders' entries for the cluster's first configuration, if member `id` is one of them.
+/// Returns the initial members for the cluster's first configuration, if the member `id` is one of them.
 pub fn founders(config: &Config, id: u64, incarnation: u64) -> Option<BTreeMap<u64, MemberInfo>> {
     match &config.bootstrap {
         Bootstrap::Alone => {
@@ -122,7 +122,7 @@ fn hash<'a>(what: &str, parts: impl Iterator<Item = &'a [u8]>) -> u64 {
     u64::from_le_bytes(digest[..8].try_into().expect("eight bytes")).max(1)
 }
 
-/// This member's name, if the flags agree with each other.
+/// Returns this member's name, after checking that the flags are consistent with each other.
 fn own(config: &Config, members: &InitialCluster) -> Result<String, OpenError> {
     let wrong = |reason: String| Err(OpenError::InitialCluster(reason));
     let listed = sorted_urls(members, &config.name);
@@ -146,7 +146,7 @@ fn others(config: &Config, members: &InitialCluster) -> Vec<String> {
     others.map(|(_, url)| url.clone()).collect()
 }
 
-/// What the members that respond at these URLs know of their cluster.
+/// Requests the cluster information from the members at `urls`, and returns the responses that arrive.
 pub async fn ask_all(network: &Arc<dyn PeerNetwork>, urls: &[String]) -> Vec<ClusterInfo> {
     let asked: FuturesUnordered<_> = urls.iter().map(|url| ask(network, url)).collect();
     let responses: Vec<Option<ClusterInfo>> = asked.collect().await;
@@ -181,7 +181,7 @@ fn check_unused(config: &Config, response: &ClusterInfo, id: u64) -> Result<(), 
     }
 }
 
-/// As whom an existing cluster has added this member: it knows it by its peer URLs.
+/// Returns the cluster id and the member id with which an existing cluster has added this member, which it identifies by its peer URLs.
 async fn joined(
     config: &Config,
     network: &Arc<dyn PeerNetwork>,
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn founders_agree_on_their_ids_whatever_the_order_of_their_flags() {
+    fn initial_members_compute_the_same_ids_regardless_of_flag_order() {
         let (a, b, c) = (
             ("a", "http://10.0.0.1:2380"),
             ("b", "http://10.0.0.2:2380"),

@@ -18,14 +18,14 @@ use crate::mvcc::rows::Rows;
 use crate::raft::{Applied, load_applied};
 use crate::repair::Repairs;
 
-/// What was removed and still takes space. Getting it back costs more than an idle cluster writes between two compactions.
+/// The amount of removed data that still takes disk space. Reclaiming it costs more than an idle cluster writes between two compactions.
 #[derive(Default)]
 struct Removed {
-    /// Changes, by the latest compaction.
+    /// The number of changes that the latest compaction removed.
     rows: usize,
-    /// Since the last flush.
+    /// The number of bytes removed since the last flush.
     bytes: usize,
-    /// Of large values, since the last merge.
+    /// The number of bytes of large values removed since the last merge.
     blob_bytes: u64,
 }
 
@@ -47,7 +47,7 @@ impl Removed {
     }
 }
 
-/// Cleans up behind the floor until the store stops; publishes its progress.
+/// Removes the history below the compaction floor until the store stops, and publishes its progress.
 pub async fn clean(
     view: Arc<ArcSwap<Applied>>,
     rows: Arc<Mutex<Rows>>,
@@ -93,7 +93,8 @@ pub async fn clean(
     }
 }
 
-/// Most of what the caches hold was used once, or has been removed since. What is in use comes back with its next read.
+/// Clears the block cache and the row cache, because most of their content was used only once or has since been removed. Data that is in
+/// use returns with its next read.
 fn clear_caches(view: &ArcSwap<Applied>, rows: &Mutex<Rows>) {
     view.load().snapshot.engine().clear_block_cache();
     let old = std::mem::take(&mut *rows.lock());
@@ -140,7 +141,7 @@ fn clean_and_flush(
     })
 }
 
-/// Replaces the current view by one of the same state, if that still is the newest.
+/// Replaces the current view with a fresh view of the same state, if that state is still the newest.
 fn renew(view: &ArcSwap<Applied>) -> Result<(), EngineError> {
     let old = view.load_full();
     let snapshot = Snapshot::take(old.snapshot.engine());
@@ -158,7 +159,7 @@ fn renew(view: &ArcSwap<Applied>) -> Result<(), EngineError> {
     Ok(())
 }
 
-/// Whether there was anything to do.
+/// Removes the history below `floor`, and returns whether there was anything to remove.
 fn clean_to(
     view: &ArcSwap<Applied>,
     floor: i64,

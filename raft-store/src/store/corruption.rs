@@ -1,5 +1,5 @@
-//! Whether the members hold the same: their hashes are compared, and a member that differs is named by the CORRUPT
-//! alarm, after which nothing is served until someone has looked.
+//! Corruption detection: the members' hashes are compared, and a member that differs is named by the CORRUPT alarm. After that, nothing is
+//! served until an operator has investigated.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/corrupt.go`.
 
@@ -8,10 +8,11 @@ use std::time::Duration;
 use crate::peer::Kind;
 use crate::*;
 
-/// What another member said of its hash.
+/// Another member's id and its hash response.
 type PeerHash = (u64, HashKvResponse);
 
-/// The first member that certainly differs from the leader, whose hash is `mine` and whose state is at `now` since.
+/// Returns the first member whose data certainly differs from the leader's. `mine` is the leader's hash, and `now` gives the revisions that
+/// the leader has reached since.
 fn differing(mine: HashKvResponse, now: HashKvResponse, others: &[PeerHash]) -> Option<u64> {
     let differs = |(_, other): &&PeerHash| {
         let same_floor = other.compact_revision == mine.compact_revision;
@@ -23,10 +24,11 @@ fn differing(mine: HashKvResponse, now: HashKvResponse, others: &[PeerHash]) -> 
 }
 
 impl Store {
-    /// Compares this member with the others before it serves. Members that do not respond, or cannot say, are passed over.
+    /// Compares this member with the others before it serves. Members that do not respond, or cannot compute the hash, are skipped.
     ///
     /// # Errors
-    /// One that holds another history at the same revision: this member or that one is damaged.
+    ///
+    /// Another member holds a different history at the same revision, so one of the two is damaged.
     pub async fn check_against_others(&self) -> Result<(), Error> {
         let mine = self.hash_kv(0).await?;
         for (member, other) in self.others_hashes(mine.hash_revision).await {
@@ -71,10 +73,11 @@ impl Store {
         }
     }
 
-    /// Compares the others with this member, which leads, and raises the alarm of one that differs.
+    /// Compares the other members with this member, which leads, and raises the CORRUPT alarm for one that differs.
     ///
     /// # Errors
-    /// This member cannot say what it holds, or has lost its quorum.
+    ///
+    /// This member cannot compute its own hash, or has lost its quorum.
     pub async fn compare_members(&self) -> Result<Option<u64>, Error> {
         let mine = self.hash_kv(0).await?;
         let others = self.others_hashes(mine.hash_revision).await;
@@ -121,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_can_be_compared_is() {
+    fn member_is_reported_as_differing_only_on_comparable_evidence() {
         let hash = |revision, compact_revision, hash_revision, hash| HashKvResponse {
             revision,
             hash,

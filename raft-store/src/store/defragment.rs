@@ -1,13 +1,14 @@
-//! Defragmentation: frees at once what compactions have removed, while the member goes on serving.
+//! Defragmentation: immediately frees the space of what compactions have removed, while the member keeps serving.
 
 use super::Store;
 use crate::{Error, limits, threads};
 
 impl Store {
     /// Rewrites this member's state without the values that compactions have removed. Calls run one at a time, and a rewrite that has
-    /// started goes on if its caller gives up.
+    /// started continues if its caller cancels.
     ///
     /// # Errors
+    ///
     /// [`Error::NoSpace`] if a copy of the state would leave the disk nearly full.
     pub async fn defragment(&self) -> Result<(), Error> {
         let turn = self.inner.defragmenting.clone().lock_owned().await;

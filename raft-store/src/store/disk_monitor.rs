@@ -32,21 +32,21 @@ pub struct DiskMonitor {
     pub prober: Arc<Prober>,
     pub reconfigure: Arc<Reconfigure>,
     pub leadership: watch::Receiver<Leadership>,
-    /// How long another member may take to lead.
+    /// The timeout for another member to take over the leadership.
     pub transfer_timeout: Duration,
 }
 
-/// What is remembered while the disk is low.
+/// The state that the monitor keeps while the disk is low.
 #[derive(Default)]
 struct LowDisk {
     /// When each other voter last responded; until it has, when it was first asked.
     responded: BTreeMap<u64, Instant>,
-    /// Those that did not take leadership.
+    /// The members to which a leadership transfer has failed.
     tried: BTreeSet<u64>,
 }
 
 impl DiskMonitor {
-    /// Runs until the store stops.
+    /// Monitors the disk until the store stops.
     pub async fn run(self) {
         let mut leadership = self.leadership.clone();
         let stopped = async { while leadership.changed().await.is_ok() {} };
@@ -116,7 +116,8 @@ impl DiskMonitor {
             .await;
     }
 
-    /// The notice travels with a call that version 0.2 accepts without reading it: an unknown call would end the connection.
+    /// Sends this member's disk notice to the other voters. It travels in a call that version 0.2 accepts without reading it, because an
+    /// unknown call would close the connection.
     async fn notify_peers(&self, notice: DiskNotice, low_disk: &mut LowDisk) {
         let body = Bytes::from(serde_json::to_vec(&notice).expect("it is JSON"));
         let calls = low_disk.responded.iter_mut().map(|(id, responded)| {
@@ -131,8 +132,8 @@ impl DiskMonitor {
         join_all(calls).await;
     }
 
-    /// Versions before 0.3 raise an alarm for a low disk, which only its owner clears. It goes once that member is upgraded,
-    /// removed or down; if the member comes back as it was, it raises it again.
+    /// Clears the alarms that versions before 0.3 raise for a low disk, which otherwise only the raising member clears. An alarm is cleared
+    /// once that member is upgraded, removed or down; if it comes back unchanged, it raises the alarm again.
     async fn clear_old_alarms(&self) {
         let alarms = self.view.load().alarms.clone();
         let for_disk = |alarm: &Alarm| {
@@ -153,7 +154,7 @@ impl DiskMonitor {
         }
     }
 
-    /// As leader: lets the best of the others lead that have space, and were not tried in vain.
+    /// On the leader, transfers leadership to the best other member that has disk space and to which no transfer has failed yet.
     async fn hand_over(&self, why: &str, mut unfit: BTreeSet<u64>, tried: &mut BTreeSet<u64>) {
         let Ok((membership, facts)) = self.reconfigure.look(&self.raft) else {
             return tried.clear();
@@ -220,7 +221,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn alarms_that_older_versions_raised_for_a_disk_go_and_others_stay() {
+    async fn low_disk_alarms_of_older_versions_are_cleared_and_other_alarms_stay() {
         let dir = tempfile::tempdir().unwrap();
         let store = crate::Store::open(crate::Config::new(dir.path()))
             .await
@@ -247,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn leadership_goes_to_whom_it_is_of_use() {
+    fn leadership_goes_to_the_most_up_to_date_active_and_fit_voter() {
         let voters = [BTreeSet::from([1, 2, 3, 4])];
         let nodes =
             std::collections::BTreeMap::from_iter((1..=5).map(|id| (id, Default::default())));

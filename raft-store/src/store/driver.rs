@@ -1,4 +1,4 @@
-//! Hands what waits to whoever leads: to this member's own Raft, or to the leader over the network.
+//! Submits queued commands to the current leader: to this member's own Raft, or to the leader over the network.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,10 +26,10 @@ pub struct Driver {
     pub peers: Arc<Peers>,
     pub proposals: Arc<Proposals>,
     pub leadership: watch::Receiver<Leadership>,
-    /// This member is the only one that votes.
+    /// Whether this member is the only voter.
     pub sole_voter: Arc<AtomicBool>,
     pub request_timeout: Duration,
-    /// A leader that refused is asked again after this, if it still is the leader.
+    /// The delay before a batch is submitted again to a leader that rejected it, if that member is still the leader.
     pub retry: Duration,
 }
 
@@ -46,15 +46,15 @@ struct Submission {
     sequence: u64,
     target: Target,
     proposal: Proposal,
-    /// It may have arrived before: a rejection proves nothing any more.
+    /// Whether the batch may have reached the leader before, in which case a rejection no longer proves that it is in no log.
     repeated: bool,
 }
 
-/// A batch and what its leader said.
+/// A future that yields a submitted batch with the leader's verdict.
 type Submitted = BoxFuture<'static, (Submission, Verdict)>;
 
 impl Driver {
-    /// Submits what arrives until the store stops.
+    /// Submits proposals as they arrive, until the store stops.
     pub async fn run(mut self) {
         let mut submitted = FuturesUnordered::new();
         let mut sequence = 0;
@@ -168,7 +168,7 @@ impl Driver {
     }
 }
 
-/// In a simulation nothing takes less than a millisecond.
+/// Creates the timer for batching proposals. A simulation has none, because nothing in it takes less than a millisecond.
 fn gathering() -> Option<LingerTimer> {
     if threads::simulated() {
         return None;

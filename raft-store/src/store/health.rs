@@ -9,13 +9,13 @@ use prometheus_client::registry::Registry;
 use crate::{Health, MemberHealth, Store, limits};
 
 impl Store {
-    /// All members as this one sees them. It asks nobody, and works without a leader.
+    /// Returns the health of all members as this member sees it. It contacts no other member, and works without a leader.
     pub fn health(&self) -> Health {
         self.inner.node.prober.health()
     }
 
-    /// Waits for the first comparison of hashes (see [`crate::Options`]), but no longer than [`limits::HASH_CHECK_AT_START`]. If the
-    /// member has to end, this never returns and [`Store::ended`] does.
+    /// Waits for the first comparison of hashes (see [`crate::Options`]), but no longer than [`limits::HASH_CHECK_AT_START`]. If the member
+    /// must stop, this never returns and [`Store::ended`] returns instead.
     pub async fn verified(&self) {
         let integrity = &self.inner.node.prober.integrity;
         let mut verified = integrity.verified.subscribe();
@@ -34,7 +34,7 @@ impl Store {
         crate::raft::awaits_move(&self.inner.node.prober)
     }
 
-    /// What is wrong with this member's state, while it cannot be repaired. Reads of a damaged part fail.
+    /// Describes the damage in this member's state, while it cannot be repaired. Reads of the damaged part fail.
     pub fn damage(&self) -> Option<String> {
         let damage = self.inner.node.prober.integrity.damage.lock();
         damage.as_ref().map(ToString::to_string)
@@ -46,7 +46,7 @@ impl Store {
         integrity.damage_met(&self.inner.view).is_some()
     }
 
-    /// Whether the member has ended because the cluster has removed it, or knows it with data that it has lost.
+    /// Returns whether the member has stopped because the cluster has removed it, or because the cluster knows it by data that it has lost.
     pub fn is_excluded(&self) -> bool {
         self.inner.node.peers.excluded().borrow().is_some()
     }
@@ -74,7 +74,7 @@ impl Store {
     }
 }
 
-/// Name, help and value.
+/// A per-member gauge: its name, its help text, and the function that computes its value.
 type MemberGauge = (&'static str, &'static str, fn(&MemberHealth) -> f64);
 
 const GAUGES: [MemberGauge; 9] = [
@@ -137,7 +137,7 @@ type Labels = [(&'static str, String); 1];
 pub struct HealthMetrics {
     election_timeout: FloatGauge,
     members: [Family<Labels, FloatGauge>; GAUGES.len()],
-    /// The members that have series.
+    /// The ids of the members that have metric series.
     ids: parking_lot::Mutex<Vec<u64>>,
 }
 

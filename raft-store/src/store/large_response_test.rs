@@ -47,7 +47,7 @@ fn reads_much(ops: Vec<RequestOp>) -> TxnRequest {
     }
 }
 
-/// Appends an entry as the member's own leader would have done, in an earlier life.
+/// Appends an entry to a stopped member's log, as the member would have done as leader in an earlier run.
 async fn append(path: &Path, command: Command) {
     let data_dir = DataDir::open_existing(path).unwrap().unwrap();
     let member = data_dir.identity.member_id;
@@ -80,7 +80,7 @@ async fn append(path: &Path, command: Command) {
     flushed.await.unwrap().unwrap();
 }
 
-/// The most memory that this process had at a time, since it was last forgotten.
+/// Returns the peak memory usage of this process since the peak was last reset.
 fn peak_bytes() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));

@@ -1,4 +1,4 @@
-//! What only the leader knows of leases: how long they still live.
+//! The lease operations that only the leader can serve, because only it knows the remaining TTLs.
 
 use std::sync::Arc;
 
@@ -56,7 +56,7 @@ impl LeaderLeases {
     }
 }
 
-/// The response about a lease on its way to another member.
+/// Encodes a lease's time-to-live response for transmission to another member.
 pub fn encode_time_to_live(response: &LeaseTimeToLiveResponse) -> Bytes {
     let mut out = Vec::new();
     for number in [

@@ -16,7 +16,7 @@ fn about(id: i64, keys: bool) -> Bytes {
 }
 
 impl Store {
-    /// Grants a lease; asked times below the minimum are raised to it.
+    /// Grants a lease. A requested TTL below the minimum is raised to the minimum.
     pub async fn lease_grant(
         &self,
         request: LeaseGrantRequest,

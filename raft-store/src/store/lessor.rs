@@ -1,6 +1,6 @@
-//! The lessor: when leases end. Runs on the leader only; the end itself is a replicated revoke.
+//! The lessor, which decides when leases expire. It runs on the leader only, and an expiry is a replicated revoke.
 //!
-//! One timer for the next deadline. Apply knows no time: it only says which leases exist.
+//! It has one timer, for the next deadline. Apply knows no time, and only reports which leases exist.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/lease`.
 
@@ -30,7 +30,7 @@ struct Deadlines {
 struct Lease {
     ttl: Duration,
     deadline: Instant,
-    /// Its revoke is on the way: it can no longer be renewed.
+    /// Whether the lease is being revoked, so that it can no longer be renewed.
     ending: bool,
 }
 
@@ -55,7 +55,7 @@ impl Deadlines {
         }
     }
 
-    /// Gives a lease its full time again, unless it is gone or ending.
+    /// Resets a lease to its full TTL, unless it does not exist or is being revoked.
     fn renew(&mut self, id: i64, now: Instant) -> Option<Duration> {
         let lease = self.leases.get_mut(&id)?;
         if lease.ending || lease.deadline <= now {
@@ -67,7 +67,7 @@ impl Deadlines {
         Some(lease.ttl)
     }
 
-    /// As a new leader does: nobody knows how long each lease has left.
+    /// Resets all leases to their full TTL. A new leader does this, because it does not know how long each lease has left.
     fn renew_all(&mut self, now: Instant) {
         self.order.clear();
         for (id, lease) in &mut self.leases {
@@ -77,7 +77,7 @@ impl Deadlines {
         }
     }
 
-    /// Takes leases whose time is over, and marks them.
+    /// Returns up to `max` expired leases, and marks them as being revoked.
     fn take_expired(&mut self, now: Instant, max: usize) -> Vec<i64> {
         let mut expired = Vec::new();
         while expired.len() < max
@@ -94,7 +94,7 @@ impl Deadlines {
         expired
     }
 
-    /// Tries a revoke that failed again, a little later, unless a new term has renewed the lease since.
+    /// Schedules a retry of a failed revoke, unless a new term has renewed the lease since.
     fn retry(&mut self, id: i64, now: Instant) {
         if let Some(lease) = self.leases.get_mut(&id).filter(|lease| lease.ending) {
             self.order.remove(&(lease.deadline, id));
@@ -122,7 +122,7 @@ pub struct Remaining {
 
 pub struct Lessor {
     deadlines: Mutex<Deadlines>,
-    /// The next deadline may have come closer.
+    /// Notified when the next deadline may have become earlier.
     changed: Notify,
     metrics: Metrics,
 }
@@ -142,7 +142,7 @@ impl Lessor {
         }
     }
 
-    /// Renews a lease; its time to live in seconds, or `None` if there is none that can be.
+    /// Renews a lease and returns its TTL in seconds, or `None` if there is no such lease that can be renewed.
     pub fn renew(&self, id: i64) -> Option<i64> {
         let renewed = self.deadlines.lock().renew(id, Instant::now())?;
         self.metrics.leases_renewed.inc();
@@ -159,12 +159,12 @@ impl Lessor {
         })
     }
 
-    /// All leases, in order.
+    /// Returns the ids of all leases, in order.
     pub fn ids(&self) -> Vec<i64> {
         self.deadlines.lock().leases.keys().copied().collect()
     }
 
-    /// The state was replaced: these are its leases and their granted times, in seconds.
+    /// Replaces all leases after the state was replaced. `leases` maps each id to its granted TTL in seconds.
     pub fn reset(&self, leases: &BTreeMap<i64, i64>) {
         let mut fresh = Deadlines::default();
         let now = Instant::now();
@@ -176,7 +176,7 @@ impl Lessor {
         self.changed.notify_one();
     }
 
-    /// Learns which leases came and went; called by apply, before anyone is answered.
+    /// Records which leases were granted and revoked. Apply calls this before any caller is answered.
     pub fn take_in(&self, effects: Vec<LeaseEffect>) {
         if effects.is_empty() {
             return;
@@ -273,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_late_failure_of_a_revoke_neither_shortens_a_lease_nor_orders_it_twice() {
+    fn late_revoke_failure_neither_shortens_a_lease_nor_schedules_it_twice() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut deadlines = Deadlines::default();

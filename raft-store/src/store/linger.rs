@@ -1,9 +1,8 @@
-//! Proposal batching: when to linger a moment for the next commands, so that they share one entry.
+//! Proposal batching: decides when to linger briefly for further commands, so that they share one log entry.
 //!
-//! Clients that write as soon as they are answered come back together when they were answered together, but not in the same
-//! instant. The only voter would begin an entry with the first of them and let all others wait for the disk; and it spends
-//! more on an entry than on a command. So it lets those who were just answered come back first. It tries less and less often
-//! where they do not.
+//! Clients that write again as soon as they are answered return together if they were answered together, but not at the same instant. A
+//! sole voter would start an entry with the first of them and make all others wait for the disk, and an entry costs it more than a command.
+//! So it first waits for the clients that were just answered. It backs off if they do not return.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -15,24 +14,24 @@ use tokio::net::unix::pipe::Receiver;
 
 use crate::limits;
 
-/// What is hoped for, and how often that was in vain.
+/// The state of proposal batching: which commands are expected, and how often lingering for them has failed.
 #[derive(Debug, Default)]
 struct Linger {
     hope: Option<Expectation>,
-    /// Occasions to let pass before the next try.
+    /// The number of batches to skip before lingering again.
     pass: u32,
-    /// Tries in a row in which too few came.
+    /// The number of consecutive times that too few commands arrived while lingering.
     vain: u32,
 }
 
-/// That those who were answered come back.
+/// The expectation that the clients that were just answered send further commands.
 #[derive(Clone, Copy, Debug)]
 struct Expectation {
-    /// Commands with which all are there.
+    /// The number of queued commands at which all expected commands have arrived.
     all: usize,
-    /// When they were answered.
+    /// The time when the expected clients were answered.
     since: Instant,
-    /// Commands that were there when the wait began.
+    /// The number of commands that were queued when the lingering began.
     had: Option<usize>,
 }
 
@@ -44,7 +43,7 @@ enum Decision {
 }
 
 impl Linger {
-    /// Commands were answered together while others wait.
+    /// Records that `answered` commands were answered together while `waiting` others are queued.
     fn answered(&mut self, answered: usize, waiting: usize, now: Instant) {
         let all = answered + waiting;
         self.hope = None;
@@ -60,7 +59,7 @@ impl Linger {
         });
     }
 
-    /// What to do with so many commands that wait.
+    /// Decides whether to propose the `waiting` queued commands now, or to linger for more.
     fn decide(&mut self, waiting: usize, now: Instant) -> Decision {
         let Some(hope) = &mut self.hope else {
             return Decision::Take;
@@ -88,7 +87,7 @@ impl Linger {
         Decision::BeginToWait
     }
 
-    /// The time to wait is over.
+    /// Records that the linger time has elapsed with `waiting` commands queued.
     fn is_over(&mut self, waiting: usize) {
         let Some(hope) = self.hope.take() else {
             return;
@@ -104,7 +103,7 @@ impl Linger {
     }
 }
 
-/// Decides, and keeps the time.
+/// The decision whether to linger for more commands, together with the timer that ends the wait.
 pub struct LingerTimer {
     gather: Linger,
     timer: Timer,
@@ -118,12 +117,12 @@ impl LingerTimer {
         })
     }
 
-    /// Commands were answered together while others wait.
+    /// Records that `answered` commands were answered together while `waiting` others are queued.
     pub fn answered(&mut self, answered: usize, waiting: usize) {
         self.gather.answered(answered, waiting, Instant::now());
     }
 
-    /// Whether more are worth waiting for than so many.
+    /// Returns whether it is worth lingering for more than the `waiting` queued commands.
     pub fn waits(&mut self, waiting: usize) -> bool {
         match self.gather.decide(waiting, Instant::now()) {
             Decision::Take => false,
@@ -139,23 +138,23 @@ impl LingerTimer {
         }
     }
 
-    /// Waits until the time to wait is over.
+    /// Waits until the linger time has elapsed.
     pub async fn time(&self) {
         if let Err(error) = self.timer.rings().await {
             tracing::warn!(%error, "the proposal batching timer failed");
         }
     }
 
-    /// It is.
+    /// Records that the linger time has elapsed with `waiting` commands queued.
     pub fn is_over(&mut self, waiting: usize) {
         self.gather.is_over(waiting);
     }
 }
 
-/// Rings once after less than a millisecond, which tokio's own clock cannot.
+/// A one-shot timer for delays below a millisecond, which tokio's own clock cannot provide.
 struct Timer {
     timer: TimerFd,
-    /// The same timer: tokio waits for it as it does for the end of a pipe.
+    /// A second handle to the timer, which tokio polls like the read end of a pipe.
     rung: Receiver,
 }
 
@@ -168,13 +167,13 @@ impl Timer {
         Ok(Self { timer, rung })
     }
 
-    /// Sets when it rings next, in place of what was set before.
+    /// Sets the timer to fire after the given time, replacing any earlier setting.
     fn set(&self, after: Duration) -> io::Result<()> {
         let expiration = Expiration::OneShot(TimeSpec::from_duration(after));
         Ok(self.timer.set(expiration, TimerSetTimeFlags::empty())?)
     }
 
-    /// Waits until it rings.
+    /// Waits until the timer fires.
     async fn rings(&self) -> io::Result<()> {
         let mut times = [0; 8];
         loop {
@@ -193,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_was_answered_together_is_taken_together() {
+    fn commands_of_clients_that_were_answered_together_share_a_batch() {
         let (mut gather, now) = (Linger::default(), Instant::now());
         assert_eq!(gather.decide(1, now), Decision::Take, "nobody was answered");
         gather.answered(10, 0, now);
@@ -207,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_what_will_not_come() {
+    fn batching_does_not_linger_when_no_more_commands_are_expected() {
         let (mut gather, now) = (Linger::default(), Instant::now());
         gather.answered(1, 0, now);
         assert_eq!(gather.decide(1, now), Decision::Take, "a lone client");
@@ -221,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_tried_less_often_where_they_do_not_come() {
+    fn lingering_backs_off_when_the_expected_commands_do_not_arrive() {
         let (mut gather, now) = (Linger::default(), Instant::now());
         let mut tries = |came: usize| {
             let mut tried = 0;
@@ -239,7 +238,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_timer_rings_once_it_is_set() {
+    async fn linger_timer_fires_once_it_is_set() {
         let timer = Timer::new().unwrap();
         timer.set(Duration::from_secs(1000)).unwrap();
         let early = tokio::time::timeout(Duration::from_millis(5), timer.rings()).await;

@@ -1,4 +1,4 @@
-//! A range that is read piece by piece from one view of the state, so that nobody holds all of it.
+//! Reads a long range in chunks from one view of the state, so that it is never held in memory as a whole.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use crate::mvcc::{Failure, range};
 use crate::raft::Applied;
 use crate::*;
 
-/// What is in a range at one revision, to be read in order, any number of times.
+/// The content of a range at one revision, which can be read in order any number of times.
 #[derive(Clone)]
 pub struct LongRange {
     view: Arc<Applied>,
@@ -16,10 +16,11 @@ pub struct LongRange {
 }
 
 impl Store {
-    /// Reads a range in pieces; none where its order or a condition takes all of it to know.
+    /// Prepares to read a range in chunks. Returns `None` if the request's sort order or filters require the whole range at once.
     ///
     /// # Errors
-    /// As [`Store::range`].
+    ///
+    /// The same as for [`Store::range`].
     pub async fn long_range(&self, request: &RangeRequest) -> Result<Option<LongRange>, Error> {
         if !request.serializable {
             self.inner.read_index.wait().await?;
@@ -44,8 +45,8 @@ impl LongRange {
         self.view.horizon.revision
     }
 
-    /// The keys from `from` on (the range's first, if none), up to the one with which they pass a size; and where the next piece
-    /// begins, if there is one.
+    /// Reads one chunk: the keys from `from` on, or from the start of the range, up to the key with which they exceed the chunk size. Also
+    /// returns the key at which the next chunk begins, if there is one.
     pub fn piece(&self, from: Option<Bytes>) -> Result<(Vec<KeyValue>, Option<Bytes>), Error> {
         let mut request = self.request.clone();
         if let Some(from) = from {

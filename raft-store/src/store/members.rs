@@ -8,7 +8,7 @@ use crate::raft::{Change, best_successor, check_urls, is_witness, list_members, 
 use crate::*;
 
 impl Store {
-    /// The cluster's members; as of now if `linearizable`, else as this member knows them.
+    /// Returns the cluster's members: the current list if `linearizable`, and otherwise the list that this member knows.
     pub async fn members(&self, linearizable: bool) -> Result<Vec<Member>, Error> {
         if linearizable {
             self.learn_members().await?;
@@ -20,14 +20,14 @@ impl Store {
         ))
     }
 
-    /// Whether a member has a vote. One that was added to vote has none before it has caught up.
+    /// Returns whether the member `id` is a voter. A member that was added as a voter has no vote until it has caught up.
     pub fn has_vote(&self, id: u64) -> bool {
         self.inner.node.raft.voter_ids().any(|voter| voter == id)
     }
 
-    /// Adds a member that others reach at `peer_urls`; the new member, and all of them.
+    /// Adds a member that others reach at `peer_urls`, and returns the new member and the list of all members.
     ///
-    /// It has no name until it has started. One that is not to stay a learner becomes a voter once it has caught up.
+    /// The member has no name until it has started. Unless `is_learner` is set, it becomes a voter once it has caught up.
     pub async fn member_add(
         &self,
         peer_urls: Vec<String>,
@@ -42,7 +42,8 @@ impl Store {
         .await
     }
 
-    /// As [`Self::member_add`], for a witness: a voter that leads only until another has caught up with it. A cluster has at most one.
+    /// Adds a witness like [`Self::member_add`]. A witness is a voter that leads only until another member has caught up with it. A cluster
+    /// has at most one.
     pub async fn member_add_witness(
         &self,
         peer_urls: Vec<String>,
@@ -68,12 +69,12 @@ impl Store {
         Ok((added.ok_or(Error::MemberNotFound)?, members))
     }
 
-    /// Removes a member permanently; those that are left.
+    /// Removes a member permanently, and returns the remaining members.
     pub async fn member_remove(&self, id: u64) -> Result<Vec<Member>, Error> {
         self.change_members(Change::Remove { id }).await
     }
 
-    /// Changes where others reach a member.
+    /// Changes a member's peer URLs.
     pub async fn member_update(
         &self,
         id: u64,
@@ -114,7 +115,8 @@ impl Store {
         }
     }
 
-    /// Before this member stops: if it leads, it transfers leadership to the most up-to-date voter. Proposals go to that one.
+    /// Transfers leadership to the most up-to-date voter if this member leads, so that proposals go to that voter. Call it before the
+    /// member stops.
     pub async fn hand_over(&self) {
         let node = &self.inner.node;
         let Ok((membership, facts)) = node.reconfigure.look(&node.raft) else {

@@ -1,4 +1,4 @@
-//! Opening a store: every part is made here and given what it needs of the others.
+//! Opens a store: creates every component and wires it to the others.
 
 use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
@@ -105,7 +105,7 @@ pub async fn assemble(startup: &Startup) -> Result<Store, DataError> {
     })
 }
 
-/// What the member's thread is given.
+/// Builds the components that are passed to the member's thread.
 async fn parts(
     startup: &Startup,
     shared: &Shared,
@@ -159,7 +159,7 @@ async fn parts(
     Ok((parts, log))
 }
 
-/// What apply fills and callers use.
+/// The components that apply updates and that callers read.
 struct Shared {
     view: Arc<ArcSwap<Applied>>,
     rows: Arc<Mutex<Rows>>,
@@ -205,7 +205,7 @@ impl Shared {
         }
     }
 
-    /// Starts cleaning and dispatch; returns how far cleaning has come, and the tasks.
+    /// Starts the tasks for compaction cleanup and watch dispatch. Returns a receiver of the cleanup's progress, and the tasks.
     fn start_background(
         &self,
         floor: watch::Receiver<i64>,
@@ -256,7 +256,8 @@ impl Shared {
         tokio::spawn(monitor.run())
     }
 
-    /// Where apply publishes its results, and the subscribers: the member, and the cleaner for the floor.
+    /// Creates the channels on which apply publishes its results, and their receivers: those of the member, and the cleanup task's for the
+    /// compaction floor.
     fn outputs(&self, compacted: i64) -> (Outputs, ApplyWatches, watch::Receiver<i64>) {
         let outputs = Outputs {
             view: self.view.clone(),
@@ -289,7 +290,7 @@ async fn open_engine(config: &Config, data_dir: &DataDir) -> Result<Arc<Engine>,
     Ok(Arc::new(engine?))
 }
 
-/// The log of a cluster of one is committed by its leader: once it leads, everything is applied.
+/// Waits until this member leads. In a single-member cluster, its whole log has then been committed and applied.
 async fn await_lead(mut leadership: watch::Receiver<Leadership>) -> Result<(), OpenError> {
     let led = leadership.wait_for(|leadership| leadership.is_leader).await;
     led.map(drop).map_err(|_| {

@@ -1,12 +1,11 @@
-//! From many callers to few log entries, and back: commands that wait share the next entry.
+//! Batches the commands of many callers into few log entries, and routes the responses back. Queued commands share the next entry.
 //!
-//! A response comes from this member's own apply, found by the entry's origin; so it needs no further hop, and an
-//! entry that comes back from a log written by an earlier run of the process answers nobody.
+//! A response comes from this member's own apply and is matched by the entry's origin. So it needs no further hop, and an entry that an
+//! earlier run of the process wrote answers no caller.
 //!
-//! A batch is handed to the leader of one term and to no other. If it cannot be known whether that leader put it into
-//! its log, it waits: applied, it answers its callers; and once an entry of a later term was applied and it was not,
-//! it never will be, and is handed to the next leader. So nothing is applied twice, and a change of leaders is not seen
-//! by clients, unless it takes longer than a request may.
+//! A batch is submitted to the leader of one term only. If it is unknown whether that leader appended it to its log, the batch waits. If it
+//! is applied, it answers its callers. If an entry of a later term is applied first, it never will be, and it is submitted to the next
+//! leader. So nothing is applied twice, and clients do not notice a change of leader unless it takes longer than the request timeout.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,10 +21,10 @@ use crate::{Error, limits};
 
 pub type Reply = Result<Outcome, Error>;
 
-/// Commands on their way, of one run of one member.
+/// The pending commands of one run of one member.
 pub struct Proposals {
     member: u64,
-    /// Random per run of the process.
+    /// A random id of this run of the process.
     boot: u64,
     timeout: Duration,
     waiting: Mutex<Waiting>,
@@ -37,7 +36,7 @@ pub struct Proposals {
 #[derive(Default)]
 struct Waiting {
     commands: VecDeque<Queued>,
-    /// Their sizes, together.
+    /// The total size of the queued commands, in bytes.
     bytes: usize,
     closed: bool,
 }
@@ -63,7 +62,7 @@ struct Queued {
 struct Caller {
     response: oneshot::Sender<Reply>,
     since: Instant,
-    /// The command means nothing under another leader than that of this term.
+    /// If set, the command is valid only under the leader of this term.
     only_term: Option<u64>,
 }
 
@@ -76,7 +75,7 @@ struct InFlightBatch {
 
 struct InFlight {
     sequence: u64,
-    /// Of the leader that it was handed to.
+    /// The term of the leader that the batch was submitted to.
     term: u64,
     proposal: Proposal,
     callers: Vec<Caller>,
@@ -100,7 +99,7 @@ impl Proposals {
         self.propose_in(command, None).await
     }
 
-    /// Likewise, but the command is void once another term has begun.
+    /// Proposes a command like [`Self::propose`]. If `only_term` is set, the command is dropped once another term has begun.
     pub async fn propose_in(&self, command: Command, only_term: Option<u64>) -> Reply {
         let (sender, response) = oneshot::channel();
         let bytes = size_hint(&command);
@@ -130,7 +129,7 @@ impl Proposals {
         }
     }
 
-    /// Refuses further proposals; those that wait end as stopped.
+    /// Rejects further proposals, and fails the waiting ones with the error for a stopped store.
     pub fn close(&self) {
         let mut waiting = self.waiting.lock();
         waiting.closed = true;
@@ -142,7 +141,7 @@ impl Proposals {
         self.in_flight.lock().batches.clear();
     }
 
-    /// Takes what waits for the leader of `term`, up to the limits of one entry, as the batch of that number.
+    /// Removes queued commands for the leader of `term`, up to the limits of one entry, and returns them as batch number `sequence`.
     pub(super) fn take(&self, sequence: u64, term: u64) -> Option<Proposal> {
         let mut waiting = self.waiting.lock();
         let (mut commands, mut callers) = (Vec::new(), Vec::new());
@@ -187,12 +186,12 @@ impl Proposals {
         Some(proposal)
     }
 
-    /// Commands that no batch has taken yet.
+    /// Returns the number of queued commands that are not in a batch yet.
     pub(super) fn waiting(&self) -> usize {
         self.waiting.lock().commands.len()
     }
 
-    /// What no batch has taken yet: commands, and their bytes.
+    /// Returns the number and the total size in bytes of the queued commands that are not in a batch yet.
     pub fn queued(&self) -> (usize, usize) {
         let waiting = self.waiting.lock();
         (waiting.commands.len(), waiting.bytes)
@@ -231,8 +230,8 @@ impl Proposals {
         }
     }
 
-    /// Everything up to an entry of `term` was applied: what was handed to earlier leaders and is not among it is in
-    /// no log that counts.
+    /// Records that the log has been applied up to an entry of `term`. Batches that were submitted to earlier leaders and have not been
+    /// applied can then no longer be committed.
     pub fn passed(&self, term: u64) {
         let mut in_flight = self.in_flight.lock();
         if in_flight.applied_term >= term {
@@ -247,7 +246,8 @@ impl Proposals {
         self.requeue(lost);
     }
 
-    /// The state was replaced by another member's: whether what is in progress is in it cannot be notified.
+    /// Fails all batches in flight with an unknown outcome, because the state was replaced by another member's and it cannot be known
+    /// whether that state contains them.
     pub fn outcome_unknown(&self) {
         let batches = std::mem::take(&mut self.in_flight.lock().batches);
         for caller in batches.into_iter().flat_map(|batch| batch.callers) {
@@ -255,13 +255,13 @@ impl Proposals {
         }
     }
 
-    /// The batch is in no log and never will be: its commands wait again.
+    /// Requeues the commands of a batch that is in no log and never will be.
     pub(super) fn refused(&self, sequence: u64) {
         let batch = self.remove(sequence);
         self.requeue(batch.into_iter().collect());
     }
 
-    /// Whether it is still open what became of the batch. One that earlier entries decided over waits again.
+    /// Returns whether the outcome of a batch is still unknown. A batch that applied entries have already shown to be lost is requeued.
     pub(super) fn is_undecided(&self, sequence: u64) -> bool {
         let in_flight = self.in_flight.lock();
         let mut batches = in_flight.batches.iter();
@@ -276,7 +276,7 @@ impl Proposals {
         !lost
     }
 
-    /// Puts commands back to the front, in their order, unless nobody waits for them any more.
+    /// Puts commands back at the front of the queue in their order, unless their callers no longer wait for them.
     fn requeue(&self, lost: VecDeque<InFlight>) {
         if lost.is_empty() {
             return;
@@ -298,7 +298,7 @@ impl Proposals {
         self.arrived.notify_one();
     }
 
-    /// Commands that wait or are in progress.
+    /// Returns the number of commands that are queued or in flight.
     pub fn pending(&self) -> usize {
         let waiting = self.waiting.lock().commands.len();
         let in_flight = self.in_flight.lock();
@@ -314,7 +314,7 @@ impl Proposals {
         batches.remove(at)
     }
 
-    /// When the caller that has waited longest gives up.
+    /// Returns the deadline of the caller that has waited longest.
     pub(super) fn next_timeout(&self) -> Option<Instant> {
         let waiting = self.waiting.lock();
         let first = waiting.commands.front().map(|queued| queued.caller.since);
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_batch_that_a_later_term_passed_by_is_proposed_again() {
+    async fn batch_overtaken_by_a_later_term_is_proposed_again() {
         let proposals = proposals();
         let caller = propose(&proposals, 7, None);
         let origin = |sequence| Origin {
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn commands_wait_only_up_to_a_number_of_bytes() {
+    async fn queued_commands_are_limited_in_total_size() {
         let proposals = proposals();
         let large = |bytes: usize| {
             let request = crate::PutRequest {
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_meant_for_one_leader_reaches_no_other() {
+    async fn command_bound_to_one_term_never_reaches_another_leader() {
         let proposals = proposals();
         let caller = propose(&proposals, 7, Some(5));
         assert!(take(&proposals, 1, 6).await.is_empty());
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn callers_learn_that_their_time_is_over() {
+    async fn callers_get_an_error_when_their_proposal_times_out() {
         let proposals = proposals();
         let flying = propose(&proposals, 7, None);
         assert_eq!(take(&proposals, 1, 5).await.len(), 1);

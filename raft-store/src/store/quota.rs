@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::limits;
 
 pub struct Quota {
-    /// 0 for none.
+    /// The quota in bytes, or 0 for no quota.
     quota_bytes: u64,
-    /// Size of the state when it was last measured, and what may have been added since.
+    /// The size of the state when it was last measured, and the number of bytes that may have been added since.
     measured: AtomicU64,
     added: AtomicU64,
 }

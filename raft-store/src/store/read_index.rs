@@ -1,8 +1,8 @@
-//! ReadIndex: proof, before a linearizable read, that this member has applied all that was acknowledged before it.
+//! ReadIndex: proves, before a linearizable read, that this member has applied everything that was acknowledged before the read.
 //!
-//! Reads that come while a round is in progress share the next one; a follower's round is one question to the leader,
-//! which shares it with its own. The only voter needs no round: it acknowledges a write after its own view shows it,
-//! so while it leads its view holds every acknowledged write.
+//! Reads that arrive during a round share the next one. A follower's round is one request to the leader, which merges it into its own
+//! round. A sole voter needs no round: it acknowledges a write only after its own view shows it, so while it leads, its view holds every
+//! acknowledged write.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,26 +21,26 @@ use crate::{Error, Leadership, limits};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// Who waits for a round.
+/// A caller that waits for a read-index round.
 pub enum Waiter {
-    /// A reader here: wants this member to have applied the index.
+    /// A local reader, which waits until this member has applied the read index.
     Applied(oneshot::Sender<Result<(), Error>>),
-    /// Another member: wants to know the index, from the leader only.
+    /// Another member, which requests the read index. Only the leader may answer it.
     Index(oneshot::Sender<Result<u64, Error>>),
-    /// A reader that only the leader can respond.
+    /// A local reader that can be served only if this member is the leader.
     Leader(oneshot::Sender<Result<(), Error>>),
 }
 
 #[derive(Clone)]
 pub struct ReadIndex {
-    /// No other member can make this one's leadership void.
+    /// Whether this member is the only voter, so that no other member can depose it.
     sole_voter: Arc<AtomicBool>,
     leads: Arc<AtomicBool>,
     waiters: mpsc::Sender<Waiter>,
 }
 
 impl ReadIndex {
-    /// The handle, and what [`Rounds`] takes in.
+    /// Creates the handle, and the receiver of waiters that [`Rounds`] consumes.
     pub fn new(
         sole_voter: Arc<AtomicBool>,
         leads: Arc<AtomicBool>,
@@ -68,7 +68,7 @@ impl ReadIndex {
         self.ask(Waiter::Applied).await
     }
 
-    /// Likewise, but fails unless this member leads.
+    /// Waits like [`Self::wait`], but fails unless this member is the leader.
     pub async fn wait_as_leader(&self) -> Result<(), Error> {
         if self.is_alone() {
             return Ok(());
@@ -76,7 +76,7 @@ impl ReadIndex {
         self.ask(Waiter::Leader).await
     }
 
-    /// As leader: the index of an entry that holds every write acknowledged before the call.
+    /// Returns, on the leader, a log index that covers every write acknowledged before the call.
     pub async fn index(&self) -> Result<u64, Error> {
         self.ask(Waiter::Index).await
     }
@@ -99,7 +99,7 @@ impl ReadIndex {
     }
 }
 
-/// What rounds need.
+/// The state of the task that runs read-index rounds.
 pub struct Rounds {
     pub raft: Raft,
     pub peers: Arc<Peers>,
@@ -112,7 +112,7 @@ pub struct Rounds {
 }
 
 impl Rounds {
-    /// Runs one round after the other, each for all who wait when it begins.
+    /// Runs read-index rounds one after another. Each serves all callers that are waiting when it begins.
     pub async fn run(mut self, mut waiters: mpsc::Receiver<Waiter>) {
         let mut batch = Vec::new();
         while waiters
@@ -139,7 +139,7 @@ impl Rounds {
         }
     }
 
-    /// Completes all reads if the leader's round succeeded; else those that may ask another leader stay.
+    /// Completes all reads in `batch` if the leader's round succeeded. Otherwise the reads that may ask another leader stay in `batch`.
     async fn settle_as_leader(&mut self, batch: &mut Vec<Waiter>, index: Result<u64, Error>) {
         serve_read_index(batch, &index);
         if batch.is_empty() {
@@ -167,7 +167,7 @@ impl Rounds {
         Instant::now() + self.request_timeout
     }
 
-    /// Asks whoever leads until one responses, for at most as long as a request may take.
+    /// Requests the read index from the current leader, and retries until a leader responds or the request timeout has passed.
     async fn applied_round(&mut self) -> Result<(), Error> {
         let deadline = self.deadline();
         loop {
@@ -231,7 +231,7 @@ impl Rounds {
     }
 }
 
-/// Other members need not wait until this one has applied what they ask for.
+/// Answers other members' requests for the read index at once. They need not wait until this member has applied that index.
 fn serve_read_index(batch: &mut Vec<Waiter>, index: &Result<u64, Error>) {
     let asked = |waiter: &mut Waiter| matches!(waiter, Waiter::Index(_));
     for waiter in batch.extract_if(.., asked) {
@@ -241,7 +241,7 @@ fn serve_read_index(batch: &mut Vec<Waiter>, index: &Result<u64, Error>) {
     }
 }
 
-/// Those who only want the leader are told who that is.
+/// Fails the waiters that only the leader can serve, with an error that names the leader if it is known.
 fn refuse_followers(batch: &mut Vec<Waiter>, now: Leadership) {
     let error = match now.leader {
         Some(leader) => Error::NotLeader {

@@ -10,7 +10,7 @@ use crate::{Error, limits};
 /// Bytes that one permit stands for.
 const UNIT: usize = 1024;
 
-/// What the responses in progress may take together.
+/// The memory budget that all responses in progress share.
 pub struct ResponseBudget {
     permits: Arc<Semaphore>,
     timeout: Duration,
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn long_answers_wait_for_each_other_and_short_ones_do_not() {
+    async fn large_responses_wait_for_the_budget_and_small_ones_do_not() {
         let response_budget = ResponseBudget::new(Duration::from_millis(20));
         let most = limits::MAX_TXN_RESPONSE_BYTES;
         let held = [

@@ -29,7 +29,7 @@ pub struct Startup {
     pub repairs: Arc<Repairs>,
 }
 
-/// A member with data waits for space instead of failing: a service manager would start it again and again.
+/// Opens the store. A member with data waits for disk space instead of failing, because a service manager would restart it again and again.
 pub async fn open(config: Config, options: Options) -> Result<Store, OpenError> {
     let has_data = DataDir::has_identity(&config.data_dir);
     let mut attempts = 0;
@@ -109,7 +109,7 @@ impl Startup {
         Ok(store)
     }
 
-    /// The prospect of a repair, before any other member is heard.
+    /// Estimates whether a repair is possible, before any other member has been heard from.
     fn expected_prospect(&self, found: &Inspection) -> Prospect {
         let me = self.data_dir.identity.member_id;
         match (&found.verdict, &found.members) {
@@ -124,7 +124,8 @@ impl Startup {
         }
     }
 
-    /// Waits for the leader for as long as the policy says. None if the member runs with its data as it is.
+    /// Waits for the leader's repair order for as long as the repair policy says. Returns `None` if the member is to run with its data as
+    /// it is.
     async fn await_order(&self, found: &Inspection) -> Result<Option<RepairOrder>, OpenError> {
         let Some(cause) = found.verdict.cause() else {
             return Ok(None);

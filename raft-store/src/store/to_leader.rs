@@ -1,4 +1,4 @@
-//! Calls that only the leader can respond: made there, and made again when another leads.
+//! Calls that only the leader can serve. They are sent to the leader, and retried when the leader changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::peer::{Kind, PeerError, Peers};
 use crate::raft::within_term;
 use crate::{Error, Leadership};
 
-/// The way to whoever leads.
+/// Routes calls to the current leader.
 pub struct ToLeader {
     pub peers: Arc<Peers>,
     pub leadership: watch::Receiver<Leadership>,
@@ -22,7 +22,8 @@ pub struct ToLeader {
 }
 
 impl ToLeader {
-    /// Runs `here` if this member leads, else makes the call; until one responses or the time is over.
+    /// Runs `here` if this member leads, and otherwise sends the call to the leader. It retries until a leader responds or the timeout has
+    /// passed.
     pub async fn ask<'a, T>(
         &'a self,
         kind: Kind,
@@ -33,7 +34,7 @@ impl ToLeader {
         self.ask_counting(kind, body, here, decode, &mut 0).await
     }
 
-    /// Likewise, and counts the attempts. An attempt whose response was lost may have had its effect.
+    /// Calls the leader like [`Self::ask`], and counts the attempts. An attempt whose response was lost may have taken effect.
     pub async fn ask_counting<'a, T>(
         &'a self,
         kind: Kind,

@@ -11,16 +11,16 @@ use crate::mvcc::range;
 use crate::mvcc::record::Change;
 use crate::{Event, EventKind, limits};
 
-/// A stretch of history.
+/// One page of events read from the history.
 #[derive(Debug, Default)]
 pub struct EventPage {
     pub revisions: Vec<Revision>,
-    /// Everything up to here was read.
+    /// The revision up to which all events have been read.
     pub upto: i64,
 }
 
-/// Most changes looked at in one stretch, wanted or not, and most of their bytes: bounds the time it takes, on a thread that
-/// has other things to do.
+/// The maximum number of changes, matching or not, that one page of history scans, and their maximum size in bytes. This bounds the time
+/// that a page takes on a thread that has other work.
 const MAX_CHANGES: usize = 256;
 const MAX_BYTES: usize = limits::WATCH_BATCH_BYTES;
 

@@ -1,6 +1,6 @@
-//! The hub: apply leaves events here and goes on; a task of its own hands them to whom they concern.
+//! The watch hub: apply publishes events here and continues, and a separate task dispatches them to the matching watchers.
 //!
-//! If the task falls behind the ring, watchers are told to read history. Apply never waits for anyone.
+//! If that task falls behind the ring, watchers are told to read history. Apply never waits for anyone.
 
 use std::sync::Arc;
 
@@ -18,11 +18,11 @@ use crate::{Event, WatchRequest, limits};
 
 pub struct Hub {
     ring: Mutex<Ring>,
-    /// Applied revision, of which the ring knows.
+    /// The newest applied revision whose events have been added to the ring.
     applied: watch::Sender<i64>,
     published: Notify,
     watchers: Mutex<Watchers>,
-    /// Revision up to which all was handed out.
+    /// The revision up to which all events have been dispatched.
     dispatched: watch::Sender<i64>,
     pub metrics: Metrics,
 }
@@ -68,7 +68,8 @@ impl Hub {
         }
     }
 
-    /// Without watchers there is nothing to hand out: spares the task a turn on another thread.
+    /// Marks the revisions up to `upto` as dispatched if there are no watchers, and returns whether it did. That saves waking the dispatch
+    /// task on another thread.
     fn pass_unwatched(&self, upto: i64) -> bool {
         let Some(mut watchers) = self.watchers.try_lock() else {
             return false;
@@ -82,8 +83,8 @@ impl Hub {
         true
     }
 
-    /// The state was replaced by one at `horizon`: all watchers read what they miss from its history. Called after
-    /// the view shows it.
+    /// Makes all watchers read their missing events from history, after the state was replaced by one at `horizon`. It is called after the
+    /// view shows the new state.
     pub fn jump(&self, horizon: RevisionBounds) {
         self.metrics.revision.set(horizon.revision);
         self.ring.lock().restart(horizon.revision);
@@ -91,7 +92,7 @@ impl Hub {
         self.published.notify_one();
     }
 
-    /// Hands out events until the hub is closed.
+    /// Dispatches events to the watchers until the hub is closed.
     pub async fn dispatch(&self) {
         loop {
             self.published.notified().await;
@@ -108,7 +109,7 @@ impl Hub {
         }
     }
 
-    /// Hands out what has been published; to how many watchers, none if there was nothing.
+    /// Dispatches the published events. Returns the number of watchers that received some, or `None` if there was nothing to dispatch.
     fn dispatch_once(&self) -> Option<usize> {
         let mut watchers = self.watchers.lock();
         let from = watchers.dispatched + 1;
@@ -148,7 +149,7 @@ impl Hub {
         Some(told)
     }
 
-    /// Gives a revision to all whom it concerns; how many that are.
+    /// Dispatches a revision to all matching watchers, and returns their number.
     fn hand_out(&self, index: &mut Index, revision: &Revision) -> usize {
         if planted(Bug::DropWatchEvent) && revision.revision % 97 == 0 {
             return 0;

@@ -1,6 +1,6 @@
-//! Who watches a key: a table for single keys, an interval tree for ranges.
+//! The index of watchers by key: a table for single keys, and an interval tree for ranges.
 //!
-//! Watchers of one and the same range form a group; the tree over the groups is rebuilt when groups came or went.
+//! Watchers of the same range form a group. The tree over the groups is rebuilt when groups were added or removed.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/mvcc/watcher_group.go`.
 
@@ -20,7 +20,7 @@ pub type Group = Vec<Arc<Queue>>;
 pub struct Index {
     keys: HashMap<Bytes, Group>,
     ranges: HashMap<KeyRange, Group>,
-    /// Sorted by start; each with the largest end in its subtree (`None` = no end).
+    /// The nodes of the interval tree, sorted by start. Each holds the largest end in its subtree, where `None` means unbounded.
     tree: Vec<Node>,
     stale: bool,
 }
@@ -108,7 +108,8 @@ fn end_of(range: &KeyRange) -> Option<Bytes> {
     }
 }
 
-/// The tree is the sorted slice: its middle is the root, its halves are the subtrees.
+/// Stores in each node the largest range end of its subtree, and returns that of the root. The tree is the sorted slice: its middle is the
+/// root, and its halves are the subtrees.
 fn note_largest_end(nodes: &mut [Node]) -> Option<Option<Bytes>> {
     if nodes.is_empty() {
         return None;
@@ -172,7 +173,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_tree_finds_what_a_scan_finds(ranges in proptest::collection::vec(range(), 0..40),
+        fn interval_tree_finds_the_same_watchers_as_a_linear_scan(ranges in proptest::collection::vec(range(), 0..40),
                                             key in proptest::collection::vec(0..4u8, 1..4)) {
             let mut sorted = ranges.clone();
             sorted.sort();

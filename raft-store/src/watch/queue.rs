@@ -1,4 +1,4 @@
-//! What waits for one watcher: bounded in revisions and bytes; when it overflows it is emptied and the watcher reads history
+//! The queue of revisions for one watcher, bounded in revisions and bytes. When it overflows it is emptied, and the watcher reads history
 //! instead.
 
 use std::collections::VecDeque;
@@ -16,16 +16,16 @@ pub struct Queue {
     pub filter: Filter,
     state: Mutex<State>,
     pub arrived: Notify,
-    /// Its watcher reads history.
+    /// Whether the queue's watcher is reading history.
     behind: AtomicBool,
-    /// Up to here its watcher has taken everything.
+    /// The revision up to which the queue's watcher has consumed everything.
     taken: AtomicI64,
 }
 
 #[derive(Default)]
 struct State {
     revisions: VecDeque<Revision>,
-    /// What `held` says of them, together.
+    /// The total memory size of the queued revisions, as `held` computes it.
     bytes: usize,
     events: usize,
     overflowed: bool,
@@ -61,11 +61,11 @@ impl State {
 /// How far a watcher is behind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Backlog {
-    /// It reads history, or must.
+    /// Whether the watcher is reading history, or has to.
     pub reads_history: bool,
-    /// Revisions that it has not been given.
+    /// The number of revisions that have not been delivered to the watcher.
     pub revisions: i64,
-    /// Events that wait in its queue.
+    /// The number of events in the watcher's queue.
     pub events: usize,
 }
 
@@ -78,7 +78,7 @@ pub enum Dequeued {
     Closed,
 }
 
-/// Which events a watcher wants of those in its range.
+/// Selects which of the events in a watcher's range the watcher wants.
 #[derive(Clone, Debug)]
 pub struct Filter {
     pub request: WatchRequest,
@@ -97,7 +97,7 @@ impl Filter {
         self.request.no_put || self.request.no_delete
     }
 
-    /// The revision's events that the watcher wants; shared if that is all of them.
+    /// Returns the events of `revision` that the watcher wants. The event list is shared if it wants all of them.
     pub fn apply(&self, revision: &Revision) -> Option<Revision> {
         if revision.events.iter().all(|event| self.wants(event)) {
             return Some(revision.clone());
@@ -114,7 +114,7 @@ impl Filter {
         })
     }
 
-    /// Events that are known to be in the range: only the kinds are left to look at.
+    /// Filters events that are already known to be in the watcher's range, so that only their kinds are checked.
     pub fn apply_to_matched(&self, revision: &Revision) -> Option<Revision> {
         if self.drops_kinds() {
             self.apply(revision)
@@ -135,7 +135,7 @@ impl Queue {
         }
     }
 
-    /// Adds a revision that is in the watcher's range; whether the queue is given up for it.
+    /// Queues a revision that is in the watcher's range. Returns whether that made the queue overflow.
     pub fn push(&self, revision: &Revision) -> bool {
         let Some(revision) = self.filter.apply_to_matched(revision) else {
             return false;
@@ -156,7 +156,8 @@ impl Queue {
         full
     }
 
-    /// Drops what waits: the events in between were not handed out. False if that was so before.
+    /// Marks the queue as overflowed and drops its content, because events were skipped during dispatch. Returns false if it had already
+    /// overflowed.
     pub fn overflow(&self) -> bool {
         let mut state = self.state.lock();
         let before = std::mem::replace(&mut state.overflowed, true);
@@ -166,7 +167,7 @@ impl Queue {
         !before
     }
 
-    /// The watcher has taken everything up to a revision, and reads history if it is `behind`.
+    /// Records that the watcher has consumed everything up to revision `upto`, and whether it is `behind` and reads history.
     pub fn note_taken(&self, upto: i64, behind: bool) {
         self.taken.store(upto, Ordering::Relaxed);
         self.behind.store(behind, Ordering::Relaxed);
@@ -205,7 +206,7 @@ impl Queue {
         state.revisions.is_empty() && !state.overflowed
     }
 
-    /// Takes revisions until `max_revisions` or `max_events` is reached.
+    /// Dequeues revisions until `max_revisions` or `max_bytes` is reached.
     pub fn take(&self, max_revisions: usize, max_bytes: usize) -> Dequeued {
         let mut state = self.state.lock();
         if state.overflowed {
@@ -231,7 +232,7 @@ impl Queue {
     }
 }
 
-/// Bytes that a revision keeps in memory while it waits.
+/// Returns the number of bytes of memory that a queued revision holds.
 fn held(revision: &Revision) -> usize {
     let bytes = |kv: &KeyValue| kv.key.len() + kv.value.len();
     let events = revision.events.iter();
@@ -239,7 +240,7 @@ fn held(revision: &Revision) -> usize {
     size(revision) + previous.map(bytes).sum::<usize>()
 }
 
-/// Bytes of keys and values.
+/// Returns the size of a revision's keys and values, in bytes.
 pub fn size(revision: &Revision) -> usize {
     revision
         .events
@@ -288,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_is_given_up_for_its_bytes_previous_states_included() {
+    fn queue_overflows_at_its_byte_limit_which_counts_previous_states() {
         let queue = queue();
         let third = limits::WATCH_QUEUE_BYTES / 6;
         queue.note_taken(1, false);
@@ -308,14 +309,14 @@ mod tests {
     }
 
     #[test]
-    fn one_revision_is_taken_in_however_large() {
+    fn queue_accepts_a_single_revision_of_any_size() {
         let queue = queue();
         assert!(!queue.push(&revision(2, limits::WATCH_QUEUE_BYTES)));
         assert!(queue.push(&revision(3, 0)));
     }
 
     #[test]
-    fn a_queue_is_given_up_for_its_revisions() {
+    fn queue_overflows_at_its_revision_limit() {
         let queue = queue();
         let full = limits::WATCH_QUEUE_REVISIONS as i64;
         assert!((0..full).all(|at| !queue.push(&revision(at + 2, 0))));

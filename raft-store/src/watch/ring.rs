@@ -19,7 +19,7 @@ pub struct Ring {
     bytes: usize,
     max_bytes: usize,
     max_revisions: usize,
-    /// Every revision from this one on is here (those without events have no entry).
+    /// The revision from which the ring is complete. Revisions without events have no entry.
     complete_from: i64,
 }
 
@@ -42,7 +42,7 @@ impl Ring {
         self.complete_from = revision + 1;
     }
 
-    /// Takes in the events of newly applied revisions.
+    /// Appends the events of newly applied revisions.
     pub fn push(&mut self, events: Vec<Arc<Event>>) {
         for events in events.chunk_by(|a, b| a.kv.mod_revision == b.kv.mod_revision) {
             let revision = events[0].kv.mod_revision;
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn forgets_the_oldest_and_says_so() {
+    fn ring_evicts_the_oldest_revisions_and_reports_them_as_unavailable() {
         let mut ring = Ring::new(1, usize::MAX, 3);
         ring.push(vec![event(2), event(2), event(3)]);
         ring.push(vec![event(5), event(6)]);

@@ -19,9 +19,9 @@ pub struct Watcher {
     view: Arc<ArcSwap<Applied>>,
     queue: Arc<Queue>,
     dispatched: watch::Receiver<i64>,
-    /// Everything up to here was returned.
+    /// The revision up to which all events have been returned.
     delivered: i64,
-    /// Up to here history must be read; after it the queue holds everything.
+    /// The revision up to which events must be read from history. The queue holds all later ones.
     history_until: i64,
 }
 
@@ -75,7 +75,7 @@ impl Watcher {
         }
     }
 
-    /// A batch, if one is there. `dispatched` is a revision whose events the queue was given.
+    /// Returns the next batch if one is available. `dispatched` is a revision whose events have already been put into the queue.
     fn poll(&mut self, dispatched: i64) -> Result<Option<WatchBatch>, WatchError> {
         while self.delivered < self.history_until {
             let batch = self.read_past()?;
@@ -111,13 +111,13 @@ impl Watcher {
         }
     }
 
-    /// Everything up to a revision is about to be returned.
+    /// Records that all events up to revision `upto` are about to be returned.
     fn advance(&mut self, upto: i64) {
         self.delivered = upto;
         self.queue.note_taken(upto, upto < self.history_until);
     }
 
-    /// Reads a stretch of the past, from memory or from disk.
+    /// Reads a batch of past events, from memory or from disk.
     fn read_past(&mut self) -> Result<WatchBatch, WatchError> {
         let from = self.delivered + 1;
         let filter = &self.queue.filter;
@@ -181,7 +181,7 @@ impl Drop for Watcher {
     }
 }
 
-/// Ends the stretch after the revision with which it passes the size of a batch.
+/// Truncates `revisions` after the revision with which they exceed the size of a batch, and lowers `upto` accordingly.
 fn cut(revisions: &mut Vec<Revision>, upto: &mut i64) {
     let mut bytes = 0;
     let over = revisions.iter().position(|revision| {

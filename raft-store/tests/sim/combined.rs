@@ -19,7 +19,7 @@ use super::network::MILLI;
 use super::world::World;
 use Fault::{BadBlock, Behind, Emptied, LostCurrent, LostLog, Off, Reverted, Spared};
 
-/// Writes that are acknowledged before the faults.
+/// The number of writes that are acknowledged before the faults.
 const KEPT: usize = 4;
 /// For how long, in milliseconds, the cluster may take to accept writes steadily.
 const LIMIT: u64 = 45_000;
@@ -27,17 +27,17 @@ const LIMIT: u64 = 45_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     Spared,
-    /// It is off during the writes.
+    /// The member is powered off during the writes.
     Behind,
-    /// It is off after the writes, and returns last.
+    /// The member is powered off after the writes, and is the last to return.
     Off,
     Reverted,
-    /// Only `store.json` is left.
+    /// The member's data is deleted, except for `store.json`.
     Emptied,
     LostLog,
     /// The state lacks its file `CURRENT`.
     LostCurrent,
-    /// It keeps running, and reads of its blob files fail with EIO.
+    /// The member keeps running, but reads of its blob files fail with EIO.
     BadBlock,
 }
 
@@ -61,7 +61,7 @@ impl Fault {
     }
 }
 
-/// Scenarios that draw so many faults.
+/// The scenarios that draw random faults, each with the number of faults that it draws.
 pub const DRAWN: [(&str, usize); 2] = [("pairs", 2), ("triples", 3)];
 
 const RETURNS_AFTER_PURGE: &str = "only-copy-returns-after-purge";
@@ -90,7 +90,8 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// The second rule.
+    /// Returns whether this outcome breaks the rule that no defence may stop a cluster that plain Raft, the `baseline`, keeps running
+    /// without a loss.
     pub fn is_worse_than(&self, baseline: &Outcome) -> bool {
         let mut phases = self.progress.into_iter().zip(baseline.progress);
         !baseline.lost_writes && phases.any(|(own, plain)| plain && !own)
@@ -114,7 +115,7 @@ fn draw(world: &mut World, scenario: &str) -> [Fault; 3] {
     }
 }
 
-/// Panics if the first or third rule is broken.
+/// Runs a scenario of combined faults. Panics if it breaks the first or third rule in the module's documentation.
 pub fn play(world: &mut World, scenario: &str) -> Outcome {
     world.history.lock().stop = true;
     world.history.lock().watches.clear();
@@ -188,7 +189,7 @@ pub fn play(world: &mut World, scenario: &str) -> Outcome {
     }
 }
 
-/// Has the writes acknowledged. Returns each member's data from before them.
+/// Makes the writes that must survive, and waits until they are acknowledged. Returns a backup of each member's data from before them.
 fn write(world: &mut World, faults: [Fault; 3]) -> [Backup; 3] {
     world.calm();
     world.hosts.iter_mut().for_each(|host| host.tampered = true);
@@ -246,7 +247,7 @@ fn strike(world: &mut World, at: usize, fault: Fault, backup: &Backup) {
     }
 }
 
-/// Whether a write succeeds each second for longer than the interval of the hash check, which meets every bad block.
+/// Returns whether a write succeeds every second for longer than the interval of the hash check, which runs into every bad block.
 fn makes_progress(world: &mut World) -> bool {
     const SECONDS: u32 = 15;
     let (end, mut streak) = (world.net.now() + LIMIT * MILLI, 0);
@@ -265,7 +266,7 @@ fn makes_progress(world: &mut World) -> bool {
     streak == SECONDS
 }
 
-/// How many of the writes the cluster has.
+/// Returns how many of the acknowledged writes the cluster still has.
 fn kept(world: &mut World) -> usize {
     let mut found = None;
     world.require("the writes are read", |world| {
@@ -282,7 +283,7 @@ fn kept(world: &mut World) -> usize {
     found.map_or(0, |response| response.kvs.len())
 }
 
-/// Whether the leader reports diverged data, whose log exists.
+/// Returns whether the leader reports diverged data whose log still exists.
 fn has_alarm(world: &World) -> bool {
     let store = world.leader().and_then(|at| world.hosts[at].store());
     let members = store

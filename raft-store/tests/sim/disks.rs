@@ -1,5 +1,5 @@
-//! Disks that do not keep what they were given. Most of these faults return once the repair is due, so that the faults that
-//! follow meet it half done.
+//! Faults of disks that lose or corrupt data. Most of these faults return as soon as the repair is due, so that the next faults hit a
+//! half-done repair.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -40,7 +40,7 @@ impl World {
             .expect("they are there");
     }
 
-    /// A voter to tamper with, and another. The members have been flushed and probed.
+    /// Picks a voter to tamper with, and another voter to observe it. All members have been flushed and probed when it returns.
     pub fn victim_and_observer(&mut self) -> (usize, usize) {
         let mut voters = self.calm();
         // A leader's own sync may last for seconds while its followers commit.
@@ -57,7 +57,7 @@ impl World {
         (voters[0], voters[1])
     }
 
-    /// Until [`Self::switch_on`]. The state is flushed.
+    /// Flushes a member's state and shuts it down until [`Self::switch_on`].
     fn shut_down(&mut self, at: usize) {
         self.stop(at);
         self.hosts[at].starts_at = u64::MAX;
@@ -74,7 +74,7 @@ impl World {
         self.calm();
     }
 
-    /// Puts a running member's blob files on bad blocks. Its next comparison of hashes meets them.
+    /// Makes reads of a running member's blob files fail as on bad blocks. Its next comparison of hashes runs into them.
     pub fn break_blobs(&self, at: usize) {
         let mut files = files_in(&self.state(at));
         files.retain(|file| {
@@ -128,7 +128,7 @@ impl World {
     }
 }
 
-/// One machine is reverted to a snapshot. It catches up, and keeps its data.
+/// Reverts one machine to a snapshot of its disk. The member must catch up and keep its data.
 pub fn revert(world: &mut World) {
     let (at, observer) = world.victim_and_observer();
     let backup = Backup::of(&world.data(at));
@@ -152,7 +152,7 @@ pub fn revert(world: &mut World) {
     world.require_progress(at);
 }
 
-/// All machines are restored from backups, and the newest starts last. What only that one holds is lost by the operator's choice.
+/// Restores all machines from backups, and starts the newest last. Writes that only that machine holds are lost by the operator's choice.
 pub fn restore_all(world: &mut World) {
     let (newest, observer) = world.victim_and_observer();
     let others = world.serving().into_iter().filter(|at| *at != newest);
@@ -183,7 +183,7 @@ pub fn restore_all(world: &mut World) {
     world.require_repair(observer, newest, "has diverged");
 }
 
-/// The member must notice by itself: a sole member has nobody to tell it.
+/// Removes a member's log. The member must notice that by itself, because a sole member has nobody to tell it.
 pub fn remove_log(world: &mut World) {
     let (at, observer) = world.victim_and_observer();
     world.switch_off(at);
@@ -227,7 +227,7 @@ pub fn damage(world: &mut World) {
     world.require_repair(observer, at, cause);
 }
 
-/// A key vanishes from one state, with all checksums right. Only hashes show it.
+/// Removes a key from one member's state while keeping all checksums valid, so that only the comparison of hashes reveals it.
 pub fn alter(world: &mut World) {
     let (at, observer) = world.victim_and_observer();
     world.remove_key(at);
@@ -268,7 +268,7 @@ pub fn hang(world: &mut World) {
     }
 }
 
-/// One full disk stops nothing; full disks everywhere, or the quota, refuse writes until the cause is gone.
+/// Checks that one full disk stops nothing, and that full disks on all members, or the quota, reject writes until the cause is gone.
 pub fn no_space(world: &mut World) {
     let voters = world.calm();
     let at = world.leader().unwrap_or(voters[0]);
@@ -337,7 +337,7 @@ pub fn failed_writes(world: &mut World) {
     world.calm();
 }
 
-/// Without a healthy majority, a damaged member keeps its data, and one that is being repaired elects nobody.
+/// Checks that without a healthy majority a damaged member keeps its data, and a member under repair elects no leader.
 pub fn no_vote_during_repair(world: &mut World) {
     let (at, other) = world.victim_and_observer();
     let third = 3 - at - other;
@@ -360,7 +360,7 @@ pub fn no_vote_during_repair(world: &mut World) {
     assert_eq!(world.leader(), None, "it has voted during its repair");
 }
 
-/// A member with EIO and too little space goes on and says what it lacks. With space it is repaired.
+/// Checks that a member with EIO and too little disk space keeps running and reports the missing space, and is repaired once it has space.
 pub fn bad_block(world: &mut World) {
     let (at, observer) = world.victim_and_observer();
     world.flush_blob(at);
@@ -373,7 +373,7 @@ pub fn bad_block(world: &mut World) {
     world.require_repair(observer, at, "Input/output error");
 }
 
-/// The majority is lost just after a member has ended for its repair. That member votes again, and is repaired later.
+/// Takes the majority away just after a member has stopped for its repair. That member must vote again, and be repaired later.
 pub fn repair_called_off(world: &mut World) {
     let (at, observer) = world.victim_and_observer();
     let third = 3 - at - observer;

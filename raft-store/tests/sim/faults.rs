@@ -1,4 +1,4 @@
-//! What goes wrong, and when: all chosen by the seed.
+//! The random faults of a simulation and their timing, all chosen by the seed.
 
 use raft_store::{Bootstrap, Error, Member};
 use rand::Rng;
@@ -10,11 +10,11 @@ use super::world::{World, name, url};
 
 /// Most members of a simulated cluster.
 const MOST_MEMBERS: usize = 5;
-/// One of so many faults is one of those that last.
+/// One in this many faults is a lasting fault.
 const LASTING_RATIO: u32 = 5;
 
 impl World {
-    /// Runs for so many milliseconds, with faults. The time of lasting faults is not counted.
+    /// Runs the simulation with random faults for `millis` milliseconds, not counting the time of lasting faults.
     pub fn run(&mut self, millis: u64) {
         let mut end = self.net.now() + millis * MILLI;
         let mut next = self.net.now() + 2_000 * MILLI;
@@ -52,7 +52,7 @@ impl World {
         }
     }
 
-    /// Whether it is one of the network.
+    /// Injects a random fault, and returns whether it is a network fault.
     fn fault(&mut self) -> bool {
         let at = self.random.random_range(0..self.hosts.len());
         match self.random.random_range(0..100) {
@@ -185,7 +185,8 @@ impl World {
         self.call(at, move |store| async move { store.move_leader(to).await });
     }
 
-    /// Compacts no further than the first watch has come: what all others are shown is compared with it.
+    /// Compacts to a random revision that the first watch has already passed, because the events of all other watches are compared with
+    /// that watch's.
     fn compact(&mut self) {
         let (Some(at), next) = (self.any_serving(), self.history.lock().watches[0].next) else {
             return;
@@ -258,7 +259,7 @@ impl World {
         );
     }
 
-    /// A member gets another address: it says so, and starts again there.
+    /// Moves a member to another address: it announces the address, and restarts there.
     fn move_member(&mut self, at: usize) {
         let Some((asked, members)) = self.known_members() else {
             return;

@@ -1,14 +1,14 @@
-//! What clients did and saw, and whether a store that is linearizable, loses nothing and keeps its promises to
-//! watchers could have answered so.
+//! The history of what clients did and saw, and the check whether a store that is linearizable, loses nothing and keeps its watch
+//! guarantees could have produced it.
 //!
-//! Revisions make the search for an order needless: every write names its position, every read the state that it saw.
+//! Revisions make a search for an order unnecessary: every write names its position, and every read names the state that it saw.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use raft_store::{Event, EventKind, KeyValue, WatchBatch};
 
-/// A key's newest value as far as it matters.
+/// The parts of a key's newest value that the checks need.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Latest {
     pub value: String,
@@ -40,7 +40,7 @@ fn change(event: &Event) -> Change {
 
 #[derive(Clone, Debug)]
 pub enum Seen {
-    /// Answered with the revision; the values that were put, and keys deleted.
+    /// A write that succeeded, with its revision, the values that were put, and the keys that were deleted.
     Wrote {
         revision: i64,
         puts: Vec<(String, String)>,
@@ -54,9 +54,9 @@ pub enum Seen {
         found: Option<Latest>,
         linearizable: bool,
     },
-    /// Certainly without effect.
+    /// A write that was rejected, and certainly had no effect.
     Refused { values: Vec<String> },
-    /// With or without effect.
+    /// An operation whose outcome is unknown: it may or may not have taken effect.
     Unknown,
 }
 
@@ -69,14 +69,14 @@ pub struct Op {
     pub seen: Seen,
 }
 
-/// A watch that goes on whatever becomes of its member.
+/// A watch that continues regardless of what happens to its member.
 #[derive(Clone, Debug)]
 pub struct Watched {
-    /// The only key, or all.
+    /// The only key that is watched, or `None` for all keys.
     pub key: Option<String>,
-    /// The revision to go on with; 0 before the first.
+    /// The revision at which the watch resumes, or 0 before it has started.
     pub next: i64,
-    /// What it has been shown: stretches of revisions.
+    /// The ranges of revisions that the watch has received.
     pub shown: Vec<(i64, i64)>,
     pub events: BTreeMap<i64, Vec<Change>>,
     pub attached: bool,
@@ -88,7 +88,7 @@ pub struct History {
     pub log: BTreeMap<i64, Vec<Change>>,
     pub seen_at: BTreeMap<i64, u64>,
     pub watches: Vec<Watched>,
-    /// Leased key: when its lease was asked for and how long it lasts, in nanoseconds.
+    /// For each leased key, when its lease was requested and how long it lasts, in nanoseconds.
     pub leased: BTreeMap<String, (u64, u64)>,
     pub violations: Vec<String>,
     pub stop: bool,
@@ -109,7 +109,7 @@ impl Shared {
 }
 
 impl History {
-    /// A watch was handed a batch.
+    /// Records a batch that the watch number `at` has received.
     pub fn take_batch(&mut self, at: usize, batch: &WatchBatch, now: u64) {
         let mut revisions: BTreeMap<i64, Vec<Change>> = BTreeMap::new();
         let mut last = 0;
@@ -154,7 +154,7 @@ impl History {
         }
     }
 
-    /// Checks everything; what is wrong is among the violations afterwards.
+    /// Runs all checks on the history, and adds what they find to the violations.
     pub fn check(&mut self) {
         let mut found = Vec::new();
         self.check_watches(&mut found);
@@ -166,7 +166,7 @@ impl History {
         self.violations.extend(found);
     }
 
-    /// Every watch was shown all that the log has in its stretches, and nothing else.
+    /// Checks that every watch received all events that the log has in its ranges of revisions, and nothing else.
     fn check_watches(&self, found: &mut Vec<String>) {
         for (at, watch) in self.watches.iter().enumerate() {
             for (from, to) in &watch.shown {
@@ -197,7 +197,7 @@ impl History {
         }
     }
 
-    /// Goes through the log; what each key held, by revision.
+    /// Replays the log, and returns the value of each key by revision.
     fn replay(&self, found: &mut Vec<String>) -> BTreeMap<String, BTreeMap<i64, Option<Latest>>> {
         let mut states: BTreeMap<String, BTreeMap<i64, Option<Latest>>> = BTreeMap::new();
         for (revision, changes) in &self.log {
@@ -221,7 +221,7 @@ impl History {
         states
     }
 
-    /// Every response is what the log says of its revision.
+    /// Checks that every response matches the state that the log gives for its revision.
     fn check_responses(
         &self,
         states: &BTreeMap<String, BTreeMap<i64, Option<Latest>>>,
@@ -279,7 +279,8 @@ impl History {
         }
     }
 
-    /// Whoever begins after another has ended sees at least as much; a client never sees time go backwards.
+    /// Checks that an operation that begins after another has ended sees at least as new a revision, and that no client sees time go
+    /// backwards.
     fn check_order(&self, found: &mut Vec<String>) {
         let mut ended: Vec<(u64, i64)> = Vec::new();
         for op in &self.ops {
@@ -325,7 +326,7 @@ impl History {
         }
     }
 
-    /// Nothing took effect twice, and what was refused not at all.
+    /// Checks that no write took effect twice, and that no rejected write took effect.
     fn check_effects(&self, found: &mut Vec<String>) {
         let mut values = BTreeSet::new();
         for (revision, changes) in &self.log {
@@ -347,7 +348,7 @@ impl History {
         }
     }
 
-    /// No lease ended early, and each did in the end.
+    /// Checks that no lease expired early, and that each expired eventually.
     fn check_leases(&self, found: &mut Vec<String>) {
         let mut alive: BTreeSet<&String> = BTreeSet::new();
         for (revision, changes) in &self.log {
@@ -413,7 +414,7 @@ mod tests {
         }
     }
 
-    /// Two writes of one key, each shown to a watch.
+    /// Returns a history with two writes of one key, each delivered to a watch.
     fn history() -> History {
         let mut history = History::default();
         for (revision, text) in [(2, "a"), (3, "b")] {
@@ -446,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_found() {
+    fn history_checker_detects_each_injected_violation() {
         let newest = || value("b", 2, 3, 2);
         check(|_| {}, "");
         check(

@@ -1,5 +1,4 @@
-//! One simulated machine: a member on a runtime and a clock of its own. Its power can fail, it can stand still, its
-//! clock runs fast or slow.
+//! One simulated machine: a member with its own runtime and clock. It can lose power or pause, and its clock can run fast or slow.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -13,21 +12,21 @@ use super::history::Shared;
 use super::libc_seam;
 use super::network::{MILLI, Net};
 
-/// What the member that runs there has come to.
+/// The state of the member that runs on a host.
 #[derive(Clone, Default)]
 pub enum HostState {
     #[default]
     Starting,
     Serving(Store),
-    /// It cannot go on, and says why.
+    /// The member cannot continue, for this reason.
     Over(String),
-    /// It was stopped, as by a service manager.
+    /// The member was stopped, as by a service manager.
     Stopped,
-    /// It has ended, so that its next start repairs it.
+    /// The member has stopped so that its next start repairs it.
     NeedsRepair(String),
 }
 
-/// The longest work of a simulated disk that is not slow, with a margin for the drift of clocks.
+/// The longest operation of a simulated disk at normal speed, in milliseconds, with a margin for clock drift.
 const LONGEST_DISK_MILLIS: u64 = 60;
 
 pub type Slot = Arc<Mutex<HostState>>;
@@ -36,32 +35,32 @@ pub struct Host {
     pub config: Config,
     pub slot: Slot,
     pub runtime: Option<Runtime>,
-    /// What its clock shows, and shall have shown, nanoseconds.
+    /// The host's clock, and the time that it must reach in the current step, in nanoseconds.
     now: u64,
     target: u64,
-    /// Nanoseconds of its clock in a millisecond.
+    /// The number of nanoseconds by which the host's clock advances in one millisecond of world time.
     rate: u64,
-    /// What its clock must show before it does anything by itself.
+    /// The time on the host's clock before which it does nothing by itself.
     idle_until: Cell<u64>,
-    /// It stands still until that moment of the world's time.
+    /// The world time until which the host is paused.
     pub stands_until: u64,
-    /// How much longer its disk takes.
+    /// The factor by which the host's disk is slowed down.
     pub slowness: u32,
-    /// Until that moment of the world's time, work may last that has begun on a slow disk.
+    /// The world time until which operations that began on a slow disk may still be running.
     pub slow_until: u64,
     pub disk_hung: bool,
     pub disk_full: bool,
-    /// The reserve is used up as well.
+    /// Whether writes fail because the disk is full and the reserve is used up as well.
     pub writes_fail: bool,
-    /// Its data was tampered with. A repair of any other host is a violation.
+    /// Whether the host's data was tampered with. A repair of any other host is a violation.
     pub tampered: bool,
-    /// As a master does, it serves only once a leader has accepted it and the hashes are compared.
+    /// Whether the host, like a master, serves only once a leader has accepted it and the hashes have been compared.
     pub awaits_leader: bool,
-    /// It is out of the game permanently.
+    /// Whether the host has permanently left the simulation.
     pub retired: bool,
-    /// When it is to be started again.
+    /// The time at which the host is to be started again.
     pub starts_at: u64,
-    /// Its clients were started.
+    /// Whether the host's clients have been started.
     pub busy: bool,
 }
 
@@ -119,19 +118,19 @@ impl Host {
         self.poke();
     }
 
-    /// Something may have happened to it from outside.
+    /// Marks the host as no longer idle, because an external event may have reached it.
     pub fn poke(&self) {
         self.idle_until.set(0);
     }
 
-    /// Starts a task there.
+    /// Spawns a task on the host's runtime.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let runtime = self.runtime.as_ref().expect("it is up");
         runtime.spawn(task);
         self.poke();
     }
 
-    /// Lets a millisecond of the world's time pass.
+    /// Runs the host for one millisecond of world time.
     pub fn run(&mut self, world: u64) {
         self.target += self.rate;
         let Some(runtime) = &self.runtime else {
@@ -159,12 +158,13 @@ impl Host {
         self.now = libc_seam::clock();
     }
 
-    /// The power fails: what was not synced is lost, in part or whole, and nobody is notified.
+    /// Simulates a power loss: unsynced data is partly or wholly lost, and no peer is notified.
     pub fn lose_power(&mut self, net: &Net) {
         self.crash(net, true);
     }
 
-    /// kill -9: the kernel closes its connections. It loses as much as without power, which is more than it would.
+    /// Simulates `kill -9`: the kernel closes the host's connections. The host loses as much data as in a power loss, which is more than it
+    /// really would.
     pub fn kill(&mut self, net: &Net) {
         self.crash(net, false);
     }
@@ -186,7 +186,7 @@ impl Host {
         kept.put_back(data);
     }
 
-    /// A process that has ended by itself is cleared away.
+    /// Cleans up after a process that has exited by itself.
     pub fn clear(&mut self) {
         libc_seam::set_clock(self.now);
         self.slot = Slot::default();
@@ -274,7 +274,7 @@ impl Backup {
     }
 }
 
-/// Sorted by name.
+/// Returns the files in `dir`, sorted by name.
 pub fn files_in(dir: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let mut files: Vec<_> = entries

@@ -1,9 +1,9 @@
-//! Time and randomness as the simulator's thread sees them: a waiting thread lets virtual time leap, and what the
-//! kernel gives as randomness comes from the seed.
+//! Virtual time and randomness for the simulator's thread: a thread that waits makes virtual time jump, and the kernel's randomness comes
+//! from the seed.
 //!
-//! Three functions of libc are replaced in this program: so the product, tokio, openraft and the standard library
-//! run unchanged, and none of them can escape the seed. Other threads (RocksDB's) get the real ones. `pread` is
-//! replaced for all threads, so that a file can be on a bad block.
+//! Three functions of libc are replaced in this program, so the product, tokio, openraft and the standard library run unchanged, and none
+//! of them can escape the seed. Other threads (RocksDB's) get the real functions. `pread` is replaced for all threads, so that a file can
+//! be on a bad block.
 #![allow(unsafe_code)]
 
 use std::cell::{Cell, RefCell};
@@ -19,30 +19,30 @@ use parking_lot::RwLock;
 static UNREADABLE: RwLock<Vec<(u64, u64)>> = RwLock::new(Vec::new());
 
 thread_local! {
-    /// Nanoseconds of the host that runs; none on threads that are not simulated.
+    /// The clock of the running host in nanoseconds, or `None` on threads that are not simulated.
     static CLOCK: Cell<Option<u64>> = const { Cell::new(None) };
-    /// How far the host's clock may go now.
+    /// The time up to which the running host's clock may advance.
     static LIMIT: Cell<u64> = const { Cell::new(0) };
-    /// The host has nothing to do before that.
+    /// The time until which the running host has nothing to do, once it is idle.
     static IDLE_UNTIL: Cell<Option<u64>> = const { Cell::new(None) };
-    /// Woken when it has nothing to do.
+    /// The waker that is called when the running host becomes idle.
     static ROOT: RefCell<Option<Waker>> = const { RefCell::new(None) };
-    /// State of the generator; none where randomness is real.
+    /// The state of the random number generator, or `None` on threads whose randomness is real.
     static RANDOM: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// From now on this thread's clock stands at `nanos` until it waits for something.
+/// Sets this thread's clock to `nanos`. It stays there until the thread waits for something.
 pub fn set_clock(nanos: u64) {
     CLOCK.set(Some(nanos));
 }
 
-/// What this thread's clock shows.
+/// Returns this thread's simulated time.
 pub fn clock() -> u64 {
     CLOCK.get().expect("the thread is simulated")
 }
 
-/// Lets a host run on this thread, its clock from `now` until at most `limit`; what the clock would have to show before the
-/// host does anything by itself.
+/// Runs a host on this thread, with its clock advancing from `now` to at most `limit`. Returns the time at which the host next has
+/// something to do by itself.
 pub fn run(runtime: &tokio::runtime::Runtime, now: u64, limit: u64) -> u64 {
     set_clock(now);
     LIMIT.set(limit);
@@ -91,7 +91,7 @@ unsafe extern "C" fn pread(
     unsafe { libc::syscall(libc::SYS_pread64, file, buffer, len, offset) as ssize_t }
 }
 
-/// SplitMix64.
+/// Returns the next number of the seeded SplitMix64 generator, or `None` on threads whose randomness is real.
 fn next_random() -> Option<u64> {
     let state = RANDOM.get()?.wrapping_add(0x9e37_79b9_7f4a_7c15);
     RANDOM.set(Some(state));

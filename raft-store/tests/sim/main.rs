@@ -1,9 +1,9 @@
-//! Whole clusters in a simulation: one thread, virtual time, and a seed from which all faults and all chance follow.
+//! Simulates whole clusters on one thread in virtual time, with a seed that determines all faults and all randomness.
 //!
-//! Each seed runs in a process of its own, so that it finds the same world each time. See docs/adr/0013 for what
-//! replays exactly. `SIM_SEEDS=FROM..TO` runs others than the usual ones, `SIM_SECONDS` longer, `SIM_SEED=N` one
-//! seed here, saying what happens, with the members' own logs if `SIM_LOG=info`. `SIM_SCENARIO` names one of `scenarios`
-//! or `combined` to run in place of random faults. `SIM_MINUTES` runs new seeds for that long, a part of them with combined faults.
+//! Each seed runs in its own process, so that it finds the same world each time. See docs/adr/0013 for what replays exactly.
+//! `SIM_SEEDS=FROM..TO` runs other seeds than the usual ones, and `SIM_SECONDS` runs them longer. `SIM_SEED=N` runs one seed in this
+//! process and prints what happens, with the members' own logs if `SIM_LOG=info`. `SIM_SCENARIO` names one of `scenarios` or `combined` to
+//! run instead of random faults. `SIM_MINUTES` runs new seeds for that long, some of them with combined faults.
 
 mod combined;
 mod disks;
@@ -26,11 +26,11 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use world::World;
 
 const TEST: &str = "seeds";
-/// Seeds of an ordinary run, and the virtual time with faults of each.
+/// The seeds of an ordinary run, and the virtual time for which each runs with faults.
 const SEEDS: std::ops::Range<u64> = 1..5;
 const SECONDS: u64 = 15;
 
-/// In what a seed prints, these come before its outcome and its simulated seconds.
+/// The markers in a seed's output that precede its outcome and its number of simulated seconds.
 const OUTCOME: &str = ": outcome ";
 const SIMULATED: &str = ": simulated seconds ";
 
@@ -44,7 +44,7 @@ fn seconds() -> u64 {
     variable("SIM_SECONDS").map_or(SECONDS, |text| text.parse().expect("seconds"))
 }
 
-/// Runs one seed on this thread and prints what it came to.
+/// Runs one seed on this thread, and prints its result.
 fn simulate(seed: u64) -> bool {
     let memory = PathBuf::from("/dev/shm");
     let dir = if memory.is_dir() {
@@ -104,7 +104,7 @@ fn simulate(seed: u64) -> bool {
     history.violations.is_empty() && !PANICKED.load(Ordering::SeqCst)
 }
 
-/// Runs a seed in a process of its own; what it printed.
+/// Runs a seed in a child process, and returns whether it passed and what it printed.
 fn child(seed: u64, seconds: u64, scenario: &str, bug: Option<&str>) -> (bool, String) {
     let mut command = Command::new(std::env::current_exe().expect("this test is a program"));
     command.args(["--exact", "--nocapture", TEST]);
@@ -132,7 +132,7 @@ fn printed<'a>(said: &'a str, label: &str) -> Option<&'a str> {
         .find_map(|line| Some(line.split_once(label)?.1))
 }
 
-/// As [`child`]. Combined faults are also compared with plain Raft, where the build has the planted bugs for that.
+/// Runs a seed like [`child`]. Combined faults are also compared with plain Raft, if the build has the planted bugs that this needs.
 fn verify(seed: u64, seconds: u64, scenario: &str, bug: Option<&str>) -> (bool, String) {
     let outcome =
         |said: &str| serde_json::from_str::<combined::Outcome>(printed(said, OUTCOME)?).ok();
@@ -231,7 +231,7 @@ fn a_seed_replays() {
 }
 
 #[test]
-fn scenarios_hold() {
+fn every_fixed_fault_scenario_passes() {
     for (name, ..) in scenarios::all() {
         let (good, said) = child(1, 0, name, None);
         assert!(good, "{said}{}", replay(1, name));
@@ -239,14 +239,14 @@ fn scenarios_hold() {
 }
 
 #[test]
-fn combined_faults_hold() {
+fn combined_fault_scenarios_pass() {
     for name in combined::names() {
         let (good, said) = verify(1, 0, name, None);
         assert!(good, "{said}{}", replay(1, name));
     }
 }
 
-/// Each of these scenarios holds without its bug.
+/// Each planted bug must make a scenario fail that passes without it.
 #[cfg(feature = "planted-bugs")]
 #[test]
 fn planted_bugs_are_found() {

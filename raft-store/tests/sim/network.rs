@@ -1,5 +1,5 @@
-//! The network between simulated members: TCP as it may be. Bytes of one connection keep their order, but take their
-//! time, are held up by partitions, and are lost when the connection breaks.
+//! The simulated TCP network between members. The bytes of one connection keep their order, but are delayed, are held up by partitions, and
+//! are lost when the connection breaks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -24,17 +24,17 @@ const PACKET_BYTES: usize = 1_460;
 struct Pipe {
     from: usize,
     to: usize,
-    /// When each piece arrives.
+    /// The chunks in transit, each with its arrival time.
     pieces: VecDeque<(u64, Bytes)>,
     bytes: usize,
-    /// Nothing arrives before what was sent before it.
+    /// The arrival time of the last chunk, before which no later chunk may arrive.
     last: u64,
-    /// When a slow link has sent all that was written.
+    /// The time at which a slow link has finished sending everything that was written.
     sent: u64,
-    /// When the end arrives.
+    /// The time at which the end of the stream arrives, once it is closed.
     closed: Option<u64>,
     reset: bool,
-    /// One end is gone without a word.
+    /// Whether one end has vanished without closing the connection.
     dead: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
@@ -44,7 +44,7 @@ struct Pipe {
 #[derive(Clone, Copy, Debug)]
 pub struct Quality {
     pub latency_micros: (u64, u64),
-    /// One of so many writes breaks its connection.
+    /// One in this many writes resets its connection.
     pub reset_ratio: u32,
 }
 
@@ -76,11 +76,11 @@ pub struct State {
     listening: BTreeMap<String, Listening>,
     pipes: BTreeMap<u64, Pipe>,
     next_pipe: u64,
-    /// A host loses its power: its connections end without a word.
+    /// Whether a host is losing power, so that its connections end without being closed.
     pub silent: bool,
-    /// Hosts that something has come to.
+    /// The hosts at which network events have arrived.
     poked: BTreeSet<usize>,
-    /// A digest of all that arrived.
+    /// A digest of everything that the network has delivered.
     pub trace: u64,
 }
 
@@ -186,7 +186,7 @@ impl Net {
         self.lock().note(what);
     }
 
-    /// Lets time pass; wakes whom something has arrived for.
+    /// Advances the network's time, and wakes the tasks for which data has arrived.
     pub fn advance(&self, nanos: u64) {
         let mut state = self.lock();
         state.now += nanos;
@@ -209,12 +209,12 @@ impl Net {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Hosts that something has come to since the last time.
+    /// Returns the hosts at which network events have arrived since the last call.
     pub fn take_poked(&self) -> BTreeSet<usize> {
         std::mem::take(&mut self.lock().poked)
     }
 
-    /// Breaks connections of hosts for which `of` holds, as far as both ends hear of it.
+    /// Resets the connections between the pairs of hosts for which `of` holds, in a way that both ends notice.
     pub fn reset(&self, of: impl Fn(usize, usize) -> bool) {
         let mut state = self.lock();
         let State { pipes, poked, .. } = &mut *state;
@@ -228,7 +228,7 @@ impl Net {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Cuts or heals directions at random moments: what was held up arrives late, or its connection breaks.
+    /// Heals all partitions. With `keep`, the data that was held up arrives late; otherwise its connections are reset.
     pub fn heal(&self, keep: bool) {
         let blocked = std::mem::take(&mut self.lock().blocked);
         if !keep {

@@ -36,7 +36,8 @@ impl World {
     }
 }
 
-/// A copy starts beside the original: first where all can talk, then in a room where it would complete a second majority.
+/// Starts a copy of a member beside the original: first where all hosts can communicate, then in a partition where it would complete a
+/// second majority.
 pub fn clone(world: &mut World) {
     let voters = world.calm();
     let copy = world.copy_host(voters[0]);
@@ -78,7 +79,7 @@ pub fn relocate(world: &mut World) {
     world.require("the former process ends", |world| world.hosts[at].retired);
 }
 
-/// No leader calls a damaged process that is a copy, has moved, or was removed. None of them may wait for ever.
+/// Checks that a damaged process that is a copy, has moved, or was removed does not wait forever, although no leader calls it.
 pub fn damaged_elsewhere(world: &mut World) {
     let (at, observer) = world.victim_and_observer();
     let id = world.hosts[at]

@@ -1,4 +1,4 @@
-//! What must come about: whenever a healthy majority can talk, it accepts writes. A failure panics, and so fails the seed.
+//! Liveness checks: whenever a healthy majority can communicate, it accepts writes. A failure panics, and so fails the seed.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use rand::seq::SliceRandom;
 use super::network::{MILLI, Quality};
 use super::world::{World, name};
 
-/// How long anything may take that must come about, milliseconds.
+/// The timeout for anything that must eventually happen, in milliseconds.
 const LIMIT: u64 = 45_000;
 
 impl World {
@@ -34,7 +34,7 @@ impl World {
         ));
     }
 
-    /// A linearizable read, then a write of about so many bytes.
+    /// Does a linearizable read and then a write of about `bytes` bytes at host `at`.
     pub fn put(&mut self, at: usize, key: &str, bytes: usize) -> Result<(), Error> {
         self.hosts[at].store().ok_or(Error::Stopped)?;
         let value = format!("{}{}", self.net.now(), "x".repeat(bytes));
@@ -57,7 +57,7 @@ impl World {
         });
     }
 
-    /// Several writes in a row, without an election between them.
+    /// Requires that several writes in a row succeed without an election between them.
     pub fn require_steady_progress(&mut self, at: usize) {
         self.require(&format!("{} accepts writes steadily", name(at)), |world| {
             let term = world.term();
@@ -65,7 +65,7 @@ impl World {
         });
     }
 
-    /// The hosts of the voters, as the member at a host knows them; none for a voter whose host does not serve.
+    /// Returns the hosts of the voters, as the member at host `at` knows them. A voter whose host does not serve is `None`.
     fn voters(&self, at: usize) -> Option<Vec<Option<usize>>> {
         let store = self.hosts[at].store()?;
         let members = store.status().members;
@@ -140,7 +140,8 @@ impl World {
             .for_each(|(host, start)| host.starts_at = start);
     }
 
-    /// A host of such a majority. None also while the hosts disagree about who votes.
+    /// Returns a host of a healthy majority that can communicate. Returns `None` if there is none, or while the hosts disagree about who
+    /// votes.
     fn healthy_majority(&self) -> Option<usize> {
         let mut views: BTreeSet<_> = self
             .serving()
@@ -167,7 +168,7 @@ impl World {
         })
     }
 
-    /// Until [`Self::switch_on`]: by a loss of power, or by killing the process.
+    /// Switches a host off until [`Self::switch_on`], by a power loss or by killing the process.
     pub fn switch_off(&mut self, at: usize) {
         self.trace(&format!("{} is switched off", name(at)));
         self.hosts[at].starts_at = u64::MAX;
@@ -182,7 +183,7 @@ impl World {
         self.hosts[at].starts_at = 0;
     }
 
-    /// Requires that the member at `observer` reports something of the one at `at`.
+    /// Requires that the health that the member at `observer` reports for the member at `at` satisfies `holds`.
     pub fn require_health(
         &mut self,
         observer: usize,

@@ -6,7 +6,7 @@ use super::network::MILLI;
 use super::world::{World, name, url};
 use super::{disks, places};
 
-/// A name, the sizes that the cluster may have, and what is done to it.
+/// A scenario: its name, the cluster sizes that it supports, and the function that runs it.
 type Scenario = (&'static str, &'static [usize], fn(&mut World));
 
 const ALL: [Scenario; 14] = [
@@ -26,7 +26,7 @@ const ALL: [Scenario; 14] = [
     ("damaged-elsewhere", &[3], places::damaged_elsewhere),
 ];
 
-/// A name, and what is done to a healthy cluster of three voters or more.
+/// A lasting fault: its name, and the function that applies it to a healthy cluster of three or more voters.
 type Lasting = (&'static str, fn(&mut World));
 
 /// Faults that last until the cluster has coped with them. Random runs draw from them, and each is a scenario as well.
@@ -52,7 +52,7 @@ pub fn all() -> impl Iterator<Item = Scenario> {
 }
 
 impl World {
-    /// Starts who is down; the leader once all follow it.
+    /// Starts the hosts that are down, and returns the leader once all follow it.
     fn recover(&mut self) -> usize {
         self.hosts.iter_mut().for_each(|host| host.starts_at = 0);
         self.pass(2_000);
@@ -83,7 +83,7 @@ impl World {
         (self.net.now() - begun) / MILLI
     }
 
-    /// The median time without writes over the loss of several leaders.
+    /// Returns the median time without writes over the loss of several leaders, each of which `end` removes.
     fn median_pause(&mut self, end: fn(&mut World, usize)) -> u64 {
         let mut pauses = [0; 5].map(|_| {
             let leader = self.recover();
@@ -102,13 +102,13 @@ fn killed(world: &mut World) {
     assert!(pause <= 200, "{pause} ms");
 }
 
-/// Calls to the old leader get no response, and must not be waited for.
+/// Checks that calls to a leader that has vanished, which get no response, are not waited for.
 fn vanished(world: &mut World) {
     let pause = world.median_pause(|world, at| world.hosts[at].lose_power(&world.net));
     assert!((550..=1_100).contains(&pause), "{pause} ms");
 }
 
-/// One connection or all break, also on slow disks and while the leader gets no processor.
+/// Resets one connection or all of them, also on slow disks and while the leader gets no processor time.
 fn resets(world: &mut World) {
     let (leader, term) = (world.recover(), world.term());
     for round in 0..12 {
@@ -148,7 +148,8 @@ fn removal_after_election(world: &mut World) {
     world.require_progress(successor);
 }
 
-/// Each follower in turn has every reason to take the leader for dead. That neither elects it, nor counts later.
+/// Makes the leader's port refuse each follower in turn, so that the follower takes the leader for dead. That must neither elect the
+/// follower nor count later.
 fn refused(world: &mut World) {
     let (leader, term) = (world.recover(), world.term());
     for follower in [1, 2, 1].map(|next| (leader + next) % 3) {
@@ -175,7 +176,7 @@ pub fn add_witness(world: &mut World) -> usize {
     world.add_host(Bootstrap::Existing { members })
 }
 
-/// A learner asks for no votes, and the leader sends it nothing more once its removal is in the log. It ends all the same.
+/// Checks that a removed learner stops, although it requests no votes and the leader sends it nothing once its removal is in the log.
 fn removed_learner(world: &mut World) {
     let leader = world.recover();
     let added = world.call(leader, |store| async move {

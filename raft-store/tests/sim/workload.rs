@@ -1,4 +1,4 @@
-//! What clients of one member do until it goes away: reads and writes of a few registers, leases, and watches.
+//! The workload of one member's clients until the member stops: reads and writes of a few registers, leases, and watches.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::history::{Seen, Shared, held};
 use super::network::{MILLI, Net};
 
 const KEYS: u32 = 5;
-/// Seconds a lease lasts.
+/// The TTL of the workload's leases, in seconds.
 const LEASE_TTL: i64 = 3;
 
 /// One client, with a member of its own.
@@ -23,7 +23,7 @@ pub struct Client {
     pub history: Shared,
     random: StdRng,
     count: u64,
-    /// Modification revisions that it has seen, to compare with.
+    /// The modification revisions that the client has seen, for use in compares.
     known: Vec<i64>,
 }
 
@@ -40,7 +40,7 @@ impl Client {
         }
     }
 
-    /// Works until it is told to stop.
+    /// Runs operations until the client is told to stop.
     pub async fn run(mut self) {
         loop {
             let pause = self.random.random_range(1..250);
@@ -194,7 +194,7 @@ impl Client {
         }
     }
 
-    /// A key of its own under a lease, which is renewed sometimes.
+    /// Puts a key of the client's own under a lease, which it sometimes renews.
     async fn lease(&mut self) -> Seen {
         let request = LeaseGrantRequest {
             id: 0,
@@ -261,7 +261,7 @@ fn range_request(key: &str, serializable: bool) -> RangeRequest {
     }
 }
 
-/// Goes on with watch number `at`, at this member, until the member goes away.
+/// Resumes the watch number `at` on this member, until the member stops.
 pub async fn watch(at: usize, store: Store, net: Net, history: Shared) {
     let (key, next) = {
         let history = history.lock();

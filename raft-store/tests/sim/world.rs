@@ -1,4 +1,4 @@
-//! All machines, the network between them and the world's time, moved on millisecond by millisecond on one thread.
+//! The simulated world: all machines, the network between them and the world's time, advanced millisecond by millisecond on one thread.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,9 +15,9 @@ use super::libc_seam;
 use super::network::{MILLI, Net};
 use super::workload::{Client, watch};
 
-/// Clients of each member.
+/// The number of clients of each member.
 const CLIENTS: u64 = 2;
-/// Watches of everything, and as many of one key each.
+/// The number of watches of all keys. There are as many watches of a single key.
 const WATCHES: usize = 3;
 
 pub struct World {
@@ -28,12 +28,12 @@ pub struct World {
     pub random: StdRng,
     pub dir: PathBuf,
     pub verbose: bool,
-    /// Members change their addresses by themselves, as masters do.
+    /// Whether members change their addresses by themselves, as masters do.
     pub may_move: bool,
     next_client: u64,
 }
 
-/// What a call that was made on a host has come to.
+/// The slot for the result of a call that was made on a host.
 pub type Pending<T> = Arc<Mutex<Option<T>>>;
 
 impl World {
@@ -103,7 +103,7 @@ impl World {
         }
     }
 
-    /// One millisecond.
+    /// Advances the world by one millisecond.
     pub fn step(&mut self) {
         self.net.advance(MILLI);
         let now = self.net.now();
@@ -121,7 +121,7 @@ impl World {
         }
     }
 
-    /// Starts what is due, and clears away what has ended.
+    /// Starts what is due on host `at`, and cleans up after a process that has ended.
     fn look_after(&mut self, at: usize, now: u64) {
         let host = &mut self.hosts[at];
         if !host.is_up() {
@@ -176,7 +176,7 @@ impl World {
         }
     }
 
-    /// Members that serve.
+    /// Returns the hosts whose members are serving.
     pub fn serving(&self) -> Vec<usize> {
         let serves = |at: &usize| self.hosts[*at].is_up() && self.hosts[*at].store().is_some();
         (0..self.hosts.len()).filter(serves).collect()
@@ -192,7 +192,7 @@ impl World {
         newest.filter(|(_, now)| now.is_leader).map(|(at, _)| at)
     }
 
-    /// Watches whose member went away go on at another.
+    /// Moves the watches whose member has stopped to another member.
     fn attach_watches(&mut self) {
         let count = self.history.lock().watches.len();
         for at in 0..count {
@@ -237,7 +237,7 @@ impl World {
         pending
     }
 
-    /// Lets time pass until a call is answered, at most so many milliseconds.
+    /// Advances time until a call is answered, for at most `millis` milliseconds.
     pub fn await_response<T>(&mut self, pending: &Pending<T>, millis: u64) -> Option<T> {
         for _ in 0..millis {
             if let Some(done) = pending.lock().expect("nobody panicked with it").take() {
@@ -248,7 +248,7 @@ impl World {
         None
     }
 
-    /// The cluster's members, as the cluster says; asks until one member can respond.
+    /// Returns the cluster's membership, retrying until one member can respond.
     pub fn members(&mut self, millis: u64) -> Option<Vec<Member>> {
         let until = self.net.now() + millis * MILLI;
         while self.net.now() < until {
@@ -263,7 +263,7 @@ impl World {
         None
     }
 
-    /// Everything works again; then all must come to agree. What does not is a violation.
+    /// Ends all faults and waits until all members agree. Any remaining disagreement is a violation.
     pub fn settle(&mut self) {
         self.calm();
         // Leases end, new members catch up.
@@ -308,7 +308,7 @@ impl World {
             .find(|at| self.hosts[*at].config.name == member.name)
     }
 
-    /// The member holds what the log says.
+    /// Checks that the member's state matches the log.
     fn check_member(&mut self, member: &Member) {
         let Some(at) = self.host_of(member) else {
             return self
@@ -375,7 +375,7 @@ impl World {
     }
 }
 
-/// A watch is free again when its member goes away.
+/// A guard that releases a watch when its member stops.
 struct Detach(Shared, usize);
 
 impl Drop for Detach {
@@ -388,7 +388,7 @@ pub fn name(number: usize) -> String {
     format!("m{number}")
 }
 
-/// Where host `number` listens after so many moves.
+/// Returns the URL at which host `number` listens after `moves` changes of address.
 pub fn url(number: usize, moves: u32) -> String {
     format!("http://{}:{}", name(number), 2380 + moves)
 }

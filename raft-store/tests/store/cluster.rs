@@ -1,4 +1,4 @@
-//! Several members over real connections: agreement, failures, and changes of who is a member.
+//! Tests of several members over real connections: consensus, failures, and membership changes.
 
 mod lists;
 mod losses;
@@ -74,7 +74,7 @@ async fn leases_are_kept_through_any_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_leader_is_followed_by_another_and_catches_up() {
+async fn killed_leader_is_replaced_and_catches_up_after_its_restart() {
     let mut cluster = Cluster::found(3).await;
     for round in 0..3 {
         let leader = cluster.leader(None).await;
@@ -240,7 +240,7 @@ async fn leadership_moves_on_request_and_at_shutdown() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_come_and_go() {
+async fn members_can_be_added_and_removed() {
     let mut cluster = Cluster::found(1).await;
     put(cluster.member(0), "old", "x").await;
     for name in ["m1", "m2"] {
@@ -295,7 +295,7 @@ async fn await_voter(cluster: &Cluster, at: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_that_was_wiped_does_not_come_back_under_its_old_id() {
+async fn member_with_wiped_data_cannot_rejoin_under_its_old_id() {
     let mut cluster = Cluster::found(3).await;
     put(cluster.member(0), "k", "x").await;
     cluster.abort(2).await;
@@ -326,7 +326,7 @@ async fn data_that_was_wiped_does_not_come_back_under_its_old_id() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_was_away_for_long_takes_over_the_whole_state() {
+async fn member_that_was_offline_for_long_receives_a_snapshot() {
     let mut cluster = Cluster::found(3).await;
     let shorten = |config: &mut Config| config.log_segment_bytes = 128 * 1024;
     cluster.configs.iter_mut().for_each(shorten);
@@ -375,7 +375,7 @@ fn tls_files(dir: &std::path::Path) -> PeerTls {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_know_each_other_by_their_certificates() {
+async fn members_authenticate_each_other_by_their_certificates() {
     let dir = tempfile::tempdir().unwrap();
     let tls = tls_files(dir.path());
     let named = |at: usize| (format!("m{at}"), free_url().replace("http:", "https:"));

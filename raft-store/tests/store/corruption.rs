@@ -1,4 +1,4 @@
-//! A member whose data differs from the others' is found and named; after that nothing is served.
+//! Tests that a member whose data differs from the others' is detected and named in an alarm, after which nothing is served.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use raft_store::{AlarmKind, Error};
 
 use crate::harness::{Cluster, put, try_put, within};
 
-/// Changes a value in the state that is in `path`, as a disk that errs might, with good checksums.
+/// Changes a value in the state in `path` as a faulty disk might, but keeps the checksums valid.
 fn damage(path: &Path, from: &[u8], to: &[u8]) {
     let mut options = rocksdb::Options::default();
     options.set_atomic_flush(true);
@@ -31,7 +31,7 @@ fn damage(path: &Path, from: &[u8], to: &[u8]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_differs_is_named_and_nothing_is_served() {
+async fn member_with_different_data_is_named_in_an_alarm_and_nothing_is_served() {
     let mut cluster = Cluster::found(3).await;
     put(cluster.member(0), "a", "rightful").await;
     put(cluster.member(0), "b", "other").await;

@@ -69,7 +69,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Where the records of a log segment end that was never used before.
+/// Returns the offset at which the records end in a log segment that has not been reused.
 fn end_of_log(bytes: &[u8]) -> usize {
     let last = bytes.iter().rposition(|byte| *byte != 0).expect("a record");
     (last + 1).next_multiple_of(8)
@@ -79,7 +79,7 @@ fn end_of_log(bytes: &[u8]) -> usize {
 struct Recorded {
     base: PathBuf,
     log: Vec<u8>,
-    /// End of the durable log, and what is acknowledged by then.
+    /// For each acknowledged write, the end of the durable log and the writes that were acknowledged by then.
     acknowledged: Vec<(usize, Acknowledged)>,
 }
 
@@ -155,7 +155,7 @@ async fn a_power_loss_at_any_byte_loses_nothing_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_log_is_named_and_not_served() {
+async fn damaged_log_is_reported_and_not_served() {
     let dir = tempfile::tempdir().unwrap();
     let recorded = record(dir.path()).await;
     let to = dir.path().join("damaged");
@@ -186,7 +186,7 @@ async fn a_damaged_log_is_named_and_not_served() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_state_is_named_and_not_served() {
+async fn damaged_state_is_reported_and_not_served() {
     let dir = tempfile::tempdir().unwrap();
     let live = dir.path().join("live");
     let store = open(&live).await;
@@ -236,7 +236,7 @@ async fn a_damaged_state_is_named_and_not_served() {
     assert!(named > 0, "no damage was met");
 }
 
-/// In the child: puts and prints what is acknowledged, until the process ends.
+/// Runs in the child process: puts keys and prints each acknowledged write, until the process ends.
 async fn child(spec: &str) {
     let (kind, dir) = spec.split_once(':').expect("KIND:DIR");
     let mut config = Config::new(dir);
@@ -281,7 +281,7 @@ async fn die_when_waiting(store: Store) {
     let _ = Command::new("sh").args(["-c", "kill -KILL $PPID"]).status();
 }
 
-/// Runs the child until it ends by itself; what it acknowledged, and what it said.
+/// Runs the child process until it exits by itself, and returns the writes that it acknowledged and its output.
 fn run_child(test: &str, spec: &str) -> (Acknowledged, String) {
     let program = std::env::current_exe().expect("this test is a program");
     let mut command = Command::new(program);

@@ -1,4 +1,4 @@
-//! A whole cluster lost and restored, and a survivor that goes on alone: over real connections.
+//! Tests over real connections of a whole cluster that is lost and restored, and of a survivor that continues alone.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -74,7 +74,7 @@ async fn three_members_restore_one_file_and_form_a_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_survivor_goes_on_alone_and_the_old_members_do_not_come_back() {
+async fn survivor_continues_alone_and_the_old_members_cannot_rejoin() {
     let mut cluster = Cluster::found(3).await;
     let mut last = 0;
     for n in 0..20 {

@@ -8,7 +8,7 @@ use testbed_core::fill_disk::{self, SmallDisk};
 
 use crate::harness::*;
 
-/// More than any disk has.
+/// A number of bytes that is more than any disk has.
 const NEVER_ENOUGH_BYTES: u64 = u64::MAX / 8;
 const DISK_BYTES: u64 = 400 << 20;
 
@@ -21,7 +21,7 @@ async fn until(mut holds: impl FnMut() -> bool) {
     .await;
 }
 
-/// 256 KiB that do not compress.
+/// Puts a value of 256 KiB that does not compress.
 async fn put_large(store: &Store, number: usize) -> Result<(), Error> {
     let mut value = vec![0; 256 << 10];
     rand::fill(&mut value[..]);
@@ -34,7 +34,7 @@ async fn put_large(store: &Store, number: usize) -> Result<(), Error> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_only_member_starts_on_a_full_disk_and_takes_what_may_use_its_reserve() {
+async fn sole_member_starts_on_a_full_disk_and_accepts_writes_that_may_use_its_reserve() {
     for fill in [fill_disk::bytes, fill_disk::inodes] {
         let disk = SmallDisk::mount(DISK_BYTES).unwrap();
         let config = Config::new(disk.path().join("data"));
@@ -92,7 +92,7 @@ async fn a_member_whose_reserve_is_used_up_waits_and_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_full_member_of_three_steps_back_and_catches_up() {
+async fn member_with_a_full_disk_gives_up_leadership_and_later_catches_up() {
     let disk = SmallDisk::mount(DISK_BYTES).unwrap();
     let (full, other) = (0, 1);
     let mut cluster = Cluster::found_with(3, |config| {

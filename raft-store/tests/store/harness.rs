@@ -21,11 +21,11 @@ pub struct Switch(Arc<watch::Sender<Wires>>);
 
 #[derive(Default)]
 struct Wires {
-    /// URLs of members that nobody reaches and who reach nobody.
+    /// The URLs of the members that are cut off in both directions.
     cut: BTreeSet<String>,
-    /// Bytes written on connections that others made to a URL.
+    /// The number of bytes that other members have sent to each URL.
     sent: BTreeMap<String, u64>,
-    /// What is sent to a URL at which it is cut off by itself.
+    /// For each URL, the number of bytes sent to it at which it is cut off automatically.
     limits: BTreeMap<String, u64>,
 }
 
@@ -48,7 +48,7 @@ impl Switch {
         });
     }
 
-    /// Cuts the member off once so many more bytes were sent to it.
+    /// Cuts the member off once `bytes` more bytes have been sent to it.
     pub fn cut_after(&self, url: &str, bytes: u64) {
         let limit = self.sent(url) + bytes;
         self.0.send_modify(|wires| {
@@ -180,7 +180,7 @@ impl Cluster {
         Self::found_with(size, |_| {}).await
     }
 
-    /// The same with what `tune` does to their configuration.
+    /// Creates a cluster like [`Self::found`], with each member's configuration changed by `tune`.
     pub async fn found_with(size: usize, tune: impl Fn(&mut Config)) -> Self {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         // Only the first test of a process sets it.
@@ -240,14 +240,14 @@ impl Cluster {
         self.members[at] = Some(open(&self.configs[at]).await);
     }
 
-    /// The member stops at once, as if it were killed.
+    /// Stops the member abruptly, as if it were killed.
     pub async fn abort(&mut self, at: usize) {
         let store = self.members[at].take().expect("it runs");
         drop(store);
         await_closed(&self.configs[at].data_dir).await;
     }
 
-    /// Ends all members, so that none is at work when the process ends.
+    /// Stops all members, so that none is still running when the process ends.
     pub async fn close(mut self) {
         for store in self.members.drain(..).flatten() {
             within(store.shutdown()).await;

@@ -1,4 +1,4 @@
-//! kill -9 at any moment loses no acknowledged write: this test runs itself as a child, kills it, and looks.
+//! Tests that `kill -9` at any moment loses no acknowledged write. The test runs itself as a child process, kills it, and checks the data.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
@@ -8,7 +8,7 @@ use raft_store::*;
 
 const CHILD: &str = "RAFT_STORE_KILL_CHILD";
 
-/// In the child: writes as fast as it can from several tasks, and prints each acknowledged write.
+/// Runs in the child process: writes as fast as it can from several tasks, and prints each acknowledged write.
 async fn child(dir: &str) {
     let store = Store::open(Config::new(dir))
         .await

@@ -25,7 +25,7 @@ fn blob_files(dir: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Files are deleted in the background.
+/// Waits until the blob files take at most `bytes`, because they are deleted in the background.
 async fn blobs_shrink_to(dir: &Path, bytes: u64) {
     let on_disk = || -> u64 {
         blob_files(dir)
@@ -53,7 +53,7 @@ async fn fill(dir: &Path, count: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_few_live_values_do_not_keep_the_space_of_removed_ones() {
+async fn few_live_values_do_not_keep_the_space_of_removed_values_allocated() {
     let dir = tempfile::tempdir().unwrap();
     fill(dir.path(), 150).await;
     let store = open(&Config::new(dir.path())).await;
@@ -70,7 +70,7 @@ async fn a_few_live_values_do_not_keep_the_space_of_removed_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lost_blob_file_is_named_at_the_start() {
+async fn lost_blob_file_is_reported_at_the_start() {
     let dir = tempfile::tempdir().unwrap();
     fill(dir.path(), 2).await;
     fs::remove_file(&blob_files(dir.path())[0]).unwrap();

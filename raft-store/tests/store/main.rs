@@ -1,4 +1,5 @@
-//! The store from outside: real disks, threads and connections. One program for all: each more would compile openraft again.
+//! Black-box tests of the store with real disks, threads and connections. They are one program, because each further program would compile
+//! openraft again.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! What the store says of itself: watchers that are behind, and what was done.
+//! Tests of the store's metrics: lagging watchers, and counts of operations.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ async fn within<T>(work: impl Future<Output = T>) -> T {
     done.expect("it takes less time")
 }
 
-/// Slow watchers, how far the slowest is behind, events that wait, and queues that were given up.
+/// Returns the watch metrics: the slow watchers, the lag of the slowest, the pending events, and the queues that overflowed.
 fn watching(store: &Store) -> [i64; 4] {
     let metrics = store.metrics();
     [
@@ -74,7 +74,7 @@ async fn a_watcher_whose_queue_holds_too_many_bytes_reads_history_and_loses_noth
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watcher_that_starts_in_the_past_is_behind_until_it_has_read_it() {
+async fn watcher_that_starts_in_the_past_counts_as_lagging_until_it_catches_up() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(Config::new(dir.path())).await.unwrap();
     let revision = put(&store, "k", 1).await;

@@ -40,7 +40,7 @@ async fn next(watcher: &mut Watcher) -> WatchBatch {
     batch.expect("a batch comes").expect("the watcher goes on")
 }
 
-/// Reads batches until everything up to `revision` came; what came, as text.
+/// Reads batches until all events up to `revision` have arrived, and returns the events as text.
 async fn events_until(watcher: &mut Watcher, revision: i64) -> Vec<String> {
     let mut seen = Vec::new();
     loop {
@@ -65,7 +65,7 @@ async fn events_until(watcher: &mut Watcher, revision: i64) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_written_is_there_after_a_restart() {
+async fn written_data_survives_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).await;
     assert_eq!(store.revision(), 1);
@@ -160,7 +160,7 @@ async fn many_writers_share_entries_and_each_gets_its_own_response() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_that_finds_nothing_in_the_past_says_so() {
+async fn watch_without_matching_past_events_returns_an_empty_progress_batch() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(Config::new(dir.path())).await.unwrap();
     let revision = put(&store, "other", "x").await;
@@ -247,7 +247,7 @@ async fn watchers_get_everything_once_and_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_floor_itself_can_still_be_watched() {
+async fn watch_can_start_at_the_compaction_revision() {
     let dir = tempfile::tempdir().unwrap();
     let mut config = Config::new(dir.path());
     // Everything but the newest revision comes from disk.
@@ -298,7 +298,7 @@ async fn the_floor_itself_can_still_be_watched() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leases_end_through_the_log() {
+async fn leases_expire_through_the_raft_log() {
     let dir = tempfile::tempdir().unwrap();
     let mut config = Config::new(dir.path());
     config.election_timeout = Duration::from_millis(300);

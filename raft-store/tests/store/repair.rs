@@ -1,4 +1,4 @@
-//! Lost files and new addresses, with real threads and sockets. The simulation has the many orders of such faults.
+//! Tests of lost files and new addresses, with real threads and sockets. The simulation covers the many possible orders of such faults.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -44,7 +44,7 @@ fn files(directory: &Path) -> BTreeMap<PathBuf, u32> {
     found
 }
 
-/// A sole member that has flushed the key `a` and is closed.
+/// Creates a sole member that has flushed the key `a`, stops it, and returns its configuration.
 async fn stopped_member(data_dir: &Path) -> Config {
     let mut config = Config::new(data_dir);
     config.disk_reserve_bytes = 0;
@@ -97,7 +97,7 @@ async fn a_failed_start_writes_nothing_and_putting_the_files_back_ends_the_outag
     }
 }
 
-/// The markers are as version 0.4 wrote them.
+/// The repair markers in this test have the form in which version 0.4 wrote them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reset_refuses_data_that_the_leader_found_wrong() {
     let dir = tempfile::tempdir().unwrap();
@@ -119,7 +119,7 @@ async fn a_reset_refuses_data_that_the_leader_found_wrong() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_founder_whose_first_start_failed_under_an_older_version_starts() {
+async fn initial_member_starts_after_its_first_start_failed_under_an_older_version() {
     let dir = tempfile::tempdir().unwrap();
     let mut config = Config::new(dir.path());
     config.listen_peer_urls = vec!["no address".to_owned()];
@@ -131,7 +131,7 @@ async fn a_founder_whose_first_start_failed_under_an_older_version_starts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sole_member_without_its_log_refuses_to_start_and_names_the_way_out() {
+async fn sole_member_without_its_log_refuses_to_start_and_explains_how_to_recover() {
     let losses: [fn(&Path); 3] = [
         delete_segments,
         |data| fs::remove_dir_all(data.join("log")).unwrap(),
@@ -271,7 +271,7 @@ async fn a_state_and_an_identity_that_are_deleted_while_they_are_open_are_repair
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_outdated_identity_deletes_no_data() {
+async fn outdated_identity_file_causes_no_data_to_be_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config::new(dir.path());
     open(&config).await.shutdown().await;
@@ -280,7 +280,7 @@ async fn an_outdated_identity_deletes_no_data() {
     assert!(dir.path().join("lost+found/state.1/CURRENT").exists());
 }
 
-/// The last probe is from before its start, and the next one is up to a second away.
+/// The last probe was made before the new member started, and the next probe is up to a second away.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_has_just_joined_is_reported_as_responding() {
     let mut cluster = Cluster::found(1).await;

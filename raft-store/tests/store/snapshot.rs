@@ -32,7 +32,7 @@ fn at(revision: i64) -> RangeRequest {
     }
 }
 
-/// 40 revisions on 5 keys, one of them with a lease, compacted at 10.
+/// Creates a store with 40 revisions on 5 keys, one of them with a lease, compacted at revision 10.
 async fn sample(dir: &Path) -> Store {
     let store = open(dir).await;
     let lease = LeaseGrantRequest { id: 7, ttl: 5000 };
@@ -119,7 +119,7 @@ async fn a_saved_snapshot_becomes_a_new_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bumped_and_compacted_restore_is_newer_than_any_client() {
+async fn bumped_and_compacted_restore_has_a_newer_revision_than_any_client_has_seen() {
     let dir = tempfile::tempdir().unwrap();
     let store = sample(&dir.path().join("old")).await;
     let file = dir.path().join("backup");
@@ -153,7 +153,7 @@ async fn a_bumped_and_compacted_restore_is_newer_than_any_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_counts_as_restored_until_it_is_founded_or_has_run() {
+async fn store_counts_as_restored_until_it_becomes_a_new_cluster_or_has_run() {
     let dir = tempfile::tempdir().unwrap();
     let (old, file) = (dir.path().join("old"), dir.path().join("backup"));
     let store = sample(&old).await;
@@ -201,7 +201,7 @@ async fn a_store_counts_as_restored_until_it_is_founded_or_has_run() {
 }
 
 #[test]
-fn a_snapshot_of_etcd_is_not_called_damaged() {
+fn etcd_snapshot_is_not_reported_as_damaged() {
     let dir = tempfile::tempdir().unwrap();
     let (file, mut page) = (dir.path().join("db"), [0; 4096]);
     page[8] = 4;
@@ -215,7 +215,7 @@ fn a_snapshot_of_etcd_is_not_called_damaged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_restored_says_why_and_leaves_no_trace() {
+async fn failed_restore_gives_a_reason_and_leaves_no_files() {
     let dir = tempfile::tempdir().unwrap();
     let store = sample(&dir.path().join("old")).await;
     let file = dir.path().join("backup");

@@ -1,7 +1,7 @@
-//! The settings of k3s by how often users have them, and what each does to the start.
+//! The settings of k3s by how often users have them, and the effect of each on the start.
 //!
-//! The counts are of 37 public `config.yaml` files, with every setting that two or more of them have. Rows with a count of 1 are single
-//! settings that the tables must take care of. The values are our own.
+//! The counts come from 37 public `config.yaml` files, and include every setting that two or more of them have. Rows with a count of 1 are
+//! individual settings that the tables must handle. The values are our own.
 
 use clap::FromArgMatches;
 use flag_sources::config_file::Configuration;
@@ -14,7 +14,7 @@ use Outcome::{Refused, Warns, Works};
 #[derive(Debug, PartialEq, Eq)]
 enum Outcome {
     Works,
-    /// The start goes on, and says that the setting has no effect.
+    /// The start continues, and warns that the setting has no effect.
     Warns,
     Refused,
 }
@@ -61,7 +61,7 @@ const SETTINGS: &[(u8, &str, Outcome)] = &[
     (1, "vpn-auth: name=tailscale", Refused),
 ];
 
-/// The border between a warning and an error is whether it is safe to ignore a setting.
+/// Test cases at the boundary between a warning and an error, which is whether it is safe to ignore the setting.
 #[rustfmt::skip]
 const BORDER: &[(&str, Outcome)] = &[
     ("disable: [gateway-api-crd, flannel]", Warns),

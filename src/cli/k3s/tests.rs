@@ -1,4 +1,4 @@
-//! Lines of k3s and what they become; and that the table agrees with Xebec's own flags.
+//! Tests of how k3s command lines are translated, and that the table agrees with Xebec's own flags.
 
 use std::ffi::{OsStr, OsString};
 
@@ -8,7 +8,7 @@ use flag_sources::k3s::{Environment, Translation};
 
 use super::*;
 
-/// `VARIABLE=VALUE… ROLE ARGUMENT…`, as a shell takes it.
+/// Translates a line of the form `VARIABLE=VALUE… ROLE ARGUMENT…`, split as a shell would split it.
 fn translate(line: &str) -> Result<Line> {
     let mut words = line.split(' ').peekable();
     let variables =
@@ -23,7 +23,7 @@ fn translate(line: &str) -> Result<Line> {
 }
 
 #[test]
-fn lines_are_translated() {
+fn k3s_command_lines_are_translated_to_xebec_flags() {
     #[rustfmt::skip]
     let cases = [
         ("server --https-port 1 --controllers -ttl --nothing x -h", "--https-port 1 --controllers -ttl --nothing x -h", 0),
@@ -75,7 +75,7 @@ fn unknown_keys_of_a_file_are_skipped_with_a_notice_each() {
 }
 
 #[test]
-fn what_cannot_work_is_named_without_its_value() {
+fn unsupported_setting_is_reported_without_its_value() {
     for (given, expect) in [
         (
             "K3S_DATASTORE_ENDPOINT=mysql://s3cret server",
@@ -104,7 +104,7 @@ fn what_cannot_work_is_named_without_its_value() {
 }
 
 #[test]
-fn the_table_names_only_flags_that_exist_and_denies_none_that_do() {
+fn k3s_table_names_only_existing_flags_and_calls_no_existing_flag_unsupported() {
     let server = subcommand("server");
     let exists = |word: &'static str| {
         let mut flags = server.get_arguments().filter_map(clap::Arg::get_long);

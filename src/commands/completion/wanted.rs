@@ -10,7 +10,7 @@ pub enum Wanted {
     Namespace,
     Master,
     Type,
-    /// An object of a type. Its name follows `prefix` in the word.
+    /// The name of an object of the type `of`. In the word being completed, the name follows `prefix`.
     Object {
         of: String,
         prefix: String,
@@ -19,14 +19,14 @@ pub enum Wanted {
 
 pub struct Question {
     pub wanted: Wanted,
-    /// What has been typed of the last word.
+    /// The part of the last word that has been typed so far.
     pub begun: String,
     pub namespace: Option<String>,
     pub cluster: ClusterAccess,
 }
 
 impl Question {
-    /// `words` follow `xebec`, up to the one at the cursor.
+    /// Works out what to complete from `words`, which are the words after `xebec` up to the one at the cursor.
     pub fn of(words: &[String]) -> Option<Self> {
         let words = split_flags(words);
         let (begun, before) = words.split_last()?;
@@ -78,7 +78,7 @@ impl Question {
     }
 }
 
-/// Makes two words of `--flag=value`, of which bash has made three.
+/// Turns `--flag=value`, which bash has split into three words, into two words.
 fn split_flags(words: &[String]) -> Vec<&str> {
     let mut all: Vec<&str> = Vec::new();
     for word in words.iter().filter(|word| *word != "=") {
@@ -99,7 +99,7 @@ fn takes_next_word(flag: &Arg, word: &str) -> bool {
         && [long, short].iter().flatten().any(|name| name == word)
 }
 
-/// As kubectl, the commands take `TYPE/NAME…` or `TYPE NAME…`.
+/// Decides whether a type or an object name is being completed. Like kubectl, the commands take `TYPE/NAME…` or `TYPE NAME…`.
 fn object(before: &[&str], begun: &str) -> Wanted {
     let (of, prefix) = match (begun.split_once('/'), before.first()) {
         (Some((of, _)), _) => (of, format!("{of}/")),
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_place_of_the_cursor_decides_what_is_wanted() {
+    fn cursor_position_decides_what_is_completed() {
         let object = |of: &str, prefix: &str| {
             Some(Wanted::Object {
                 of: of.into(),

@@ -1,4 +1,4 @@
-//! How far an import has come, on standard error: one line that changes on a terminal, a line for each fifth elsewhere.
+//! Shows the progress of an import on standard error: one updating line on a terminal, and otherwise one line for every 20 percent.
 
 use std::io::{IsTerminal, Write, stderr};
 

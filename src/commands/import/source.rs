@@ -17,10 +17,10 @@ use xebec_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use crate::cli::import::ImportArgs;
 use crate::commands::{etcd_client, runtime};
 
-/// Keys in one response. A value has up to 1.5 MB, and etcd counts all further keys for each response.
+/// The number of keys in one page. A value has up to 1.5 MB, and etcd counts all remaining keys for each page.
 const PAGE_KEYS: i64 = 250;
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The least key; as the end of a range it means all.
+/// The smallest key. As the end of a range it means that the range has no upper bound.
 const ZERO: Bytes = Bytes::from_static(&[0]);
 
 type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<()> + 'a;
@@ -102,7 +102,7 @@ async fn page(channel: &Channel, key: Bytes, revision: i64) -> Result<RangeRespo
     Ok(response.context(advice)?.context(advice)?.into_inner())
 }
 
-/// Says what else the file is.
+/// Fails unless `file` is a SQLite database, with an error that says what it is instead.
 fn require_sqlite(file: &Path) -> Result<()> {
     const EXPECTED: &str = "give a file from `etcdctl snapshot save` or `k3s etcd-snapshot save`, or k3s' server/db/state.db";
     ensure!(!file.is_dir(), "it is a directory: {EXPECTED}");

@@ -1,4 +1,4 @@
-//! Tells what the restore of a snapshot would miss.
+//! Warns about the newer changes that the restore of a snapshot would miss.
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -11,10 +11,11 @@ use tokio::time::timeout;
 use crate::cli::s3::S3Args;
 use crate::commands::local_master::LocalMaster;
 
-/// The storage may be lost with the cluster, which must not hold up the restore of a local file.
+/// The timeout for listing the continuous backup. Its storage may have been lost with the cluster, which must not block the restore of a
+/// local file.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Warns if the continuous backup goes beyond the snapshot's `revision`, and asks if there is a terminal.
+/// Warns if the continuous backup goes beyond the snapshot's `revision`, and asks for confirmation if there is a terminal.
 pub async fn check(master: &LocalMaster, s3: &S3Args, revision: i64) -> Result<()> {
     let found = match listed(master, s3).await {
         Ok(found) => found,
@@ -42,7 +43,8 @@ async fn listed(master: &LocalMaster, s3: &S3Args) -> Result<Vec<Window>> {
     Ok(found.with_context(|| format!("{archive} does not respond"))??)
 }
 
-/// Compares revisions, because a copy of a snapshot's file has lost its time.
+/// Returns a warning if the continuous backup is newer than the snapshot. It compares revisions, because a copied snapshot file has lost
+/// its timestamp.
 fn warning(windows: &[Window], revision: i64) -> Option<String> {
     let newest = windows.last().filter(|newest| newest.revision > revision)?;
     Some(format!(

@@ -7,7 +7,7 @@ use health::Health;
 use super::Identified;
 use crate::cli::ServerArgs;
 
-/// The advertise address, as soon as the master can listen where it must.
+/// Waits until the master can listen on the addresses that it needs, and returns its advertise address.
 pub(super) async fn wait(args: &ServerArgs, health: &Health) -> IpAddr {
     machine::wait_until_assigned(args.bind_address, "--bind-address", health).await;
     let Some(address) = fixed(args) else {
@@ -29,7 +29,7 @@ pub(super) async fn changed(args: &ServerArgs, identified: &Identified) {
     machine::address_changed(identified.advertise_address, interface, &identified.health).await;
 }
 
-/// Where the API listens: `0.0.0.0` would leave out an IPv6 advertise address.
+/// Returns the address on which the API listens. `0.0.0.0` would not cover an IPv6 advertise address.
 pub(super) fn listen(args: &ServerArgs, advertised: IpAddr) -> SocketAddr {
     if args.bind_address.is_unspecified() && advertised.is_ipv6() {
         (Ipv6Addr::UNSPECIFIED, args.https_port).into()

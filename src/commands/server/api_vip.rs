@@ -60,8 +60,8 @@ impl Master {
     }
 }
 
-/// Refuses a flag with an address at which this master could not serve. One that the cluster has already stops no start because of a
-/// link: that may come later.
+/// Rejects an `--api-vip` address at which this master could not serve. For an address that the cluster already has, a missing network link
+/// does not fail the start, because the link may come up later.
 pub(super) fn check(args: &ServerArgs, advertised: IpAddr) -> Result<()> {
     let Some(vip) = args.network.api_vip else {
         return Ok(());
@@ -88,7 +88,8 @@ struct Holder {
     stop: CancellationToken,
 }
 
-/// Call it once the API serves. The task follows the cluster's setting, and has released the address when it ends, after `stop`.
+/// Starts the task that manages the virtual IP. Call it once the API serves. The task follows the cluster's setting, and releases the
+/// address before it ends after `stop`.
 pub(super) fn start(
     args: &ServerArgs,
     identified: &Identified,
@@ -163,7 +164,7 @@ impl Holder {
         Ok(())
     }
 
-    /// The leader takes or renews the address; the others only check that they could.
+    /// Takes or renews the virtual IP on the leader. Other masters only check that they could take it.
     async fn step(
         &self,
         vip: IpAddr,

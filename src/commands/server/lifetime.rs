@@ -7,8 +7,8 @@ use tokio_util::task::TaskTracker;
 use super::{Identified, Opened, keep_certificates, own_node};
 use crate::cli::ServerArgs;
 
-/// What must end before the store is closed, however far a start came: a thread that held it longer than the process
-/// would pull it down in the middle of the process's end.
+/// The tasks that must end before the store is closed, however far a start got. A thread that still held the store would otherwise tear it
+/// down while the process exits.
 #[derive(Default)]
 pub(super) struct Lifetime {
     pub shutdown: CancellationToken,
@@ -17,7 +17,7 @@ pub(super) struct Lifetime {
 }
 
 impl Lifetime {
-    /// Starts what does not wait for a quorum.
+    /// Starts the master's tasks that do not need a quorum.
     pub(super) fn begin(args: &ServerArgs, identified: &Identified, opened: &Opened) -> Lifetime {
         let mut lifetime = Lifetime::default();
         keep_certificates(opened.pki.clone(), identified.health.clone(), &lifetime);
@@ -25,7 +25,7 @@ impl Lifetime {
         lifetime
     }
 
-    /// Does nothing unless the machine shuts down.
+    /// Stops the pods of an agent that started before the quorum, but only if the machine is shutting down.
     pub(super) async fn stop_early_pods(&self) {
         if let Some(agent) = &self.early_agent {
             process::stop_pods_at_shutdown(&agent.shutdown).await;

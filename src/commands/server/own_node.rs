@@ -19,7 +19,7 @@ use crate::cli::ServerArgs;
 /// An agent that was started before its master had a quorum.
 pub(super) struct EarlyAgent {
     pub shutdown: node::Shutdown,
-    /// The settings on the disk at first, and the cluster's once they are known.
+    /// The settings that the agent uses: at first those on disk, and the cluster's once they are known.
     settings: watch::Sender<ClusterSettings>,
 }
 
@@ -45,7 +45,7 @@ pub(super) fn start_before_quorum(
     Some(EarlyAgent { shutdown, settings })
 }
 
-/// Starts the agent. None with `--disable-agent`, and if it runs already.
+/// Starts the master's node agent. Returns `None` with `--disable-agent`, or if the agent is already running.
 pub(super) fn start(
     args: &ServerArgs,
     identified: &Identified,
@@ -73,7 +73,7 @@ pub(super) fn start(
     Ok(Some(spawn(args, identified, config, &stop)))
 }
 
-/// Equal settings are not sent, because each change restarts the agent.
+/// Forwards changes of the cluster's settings to the agent. Unchanged settings are not sent, because each change restarts the agent.
 async fn forward(mut from: Current, to: watch::Sender<ClusterSettings>) {
     from.mark_changed();
     while from.changed().await.is_ok() {
@@ -82,7 +82,7 @@ async fn forward(mut from: Current, to: watch::Sender<ClusterSettings>) {
     }
 }
 
-/// Runs the agent until `stop`, again whenever it fails.
+/// Runs the agent until `stop` is cancelled, and restarts it whenever it fails.
 fn spawn(
     args: &ServerArgs,
     identified: &Identified,

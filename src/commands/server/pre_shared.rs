@@ -13,7 +13,8 @@ use raft_store::Store;
 
 use super::Lifetime;
 
-/// Runs before the API is served: a machine gives up if it hears that the cluster has no token.
+/// Stores the pre-shared tokens of the flags, and registers the API of the token exchange. It runs before the API is served, because a
+/// joining machine gives up if it hears that the cluster has no token.
 pub(super) async fn prepare(
     store: &Store,
     options: &Options,
@@ -26,7 +27,7 @@ pub(super) async fn prepare(
     Ok(issuer)
 }
 
-/// Runs once this master has all the files that a joining master gets.
+/// Starts the issuer of join tokens. It is called once this master has all the files that a joining master receives.
 pub(super) fn start(
     issuer: Issuer,
     control_plane: &ControlPlane,

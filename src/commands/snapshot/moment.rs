@@ -1,4 +1,4 @@
-//! `--to-time`, for both commands that restore.
+//! Implements `--to-time`, the point-in-time restore that both restore commands offer.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use file_util::atomic_file;
 use masters::backups::continuous::{Archive, Moment, Target};
 
-/// Fetches the moment, and runs `restore` on it. The file `download` exists meanwhile.
+/// Fetches the state at the target time from the continuous backup, and runs `restore` on it. The file `download` exists meanwhile.
 pub async fn restore_moment<T: Send + 'static>(
     archive: Option<Archive>,
     target: Target,

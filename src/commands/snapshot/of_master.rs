@@ -1,4 +1,4 @@
-//! What `xebec snapshot save` finds out by itself on a master: the store's address, the certificates, the file.
+//! Detects what `xebec snapshot save` needs on a master: the store's address, the certificates, and the file name.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ use crate::commands::local_master::LocalMaster;
 const API_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_CLIENT_PORT: u16 = 2379;
 
-/// The flags for the master on this machine, unless they name a member.
+/// Fills in the flags for the master on this machine, unless they already name a member.
 pub async fn fill_in(args: SaveArgs) -> Result<SaveArgs> {
     if args.endpoints.is_some() {
         return Ok(args);
@@ -64,7 +64,7 @@ async fn store_listens() -> bool {
     TcpStream::connect(DEFAULT_ENDPOINT).await.is_ok()
 }
 
-/// The master and the URL of its store.
+/// Finds the master on this machine, and returns it with the URL of its store.
 async fn find(data_dir: Option<&Path>) -> Result<(LocalMaster, String)> {
     let master = LocalMaster::find(data_dir)?;
     let cluster = ClusterAccess::at(&master.data_dir);
@@ -116,7 +116,7 @@ fn address(kubeconfig: &Kubeconfig) -> Option<IpAddr> {
     Some(api.ip())
 }
 
-/// A name that the retention of scheduled snapshots leaves alone.
+/// Returns the path for a new on-demand snapshot, with a name that the retention of scheduled snapshots ignores.
 fn new_file(master: &LocalMaster) -> Result<PathBuf> {
     let folder = master.snapshot_dir();
     atomic_file::private_folder(&folder)?;

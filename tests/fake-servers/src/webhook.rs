@@ -21,7 +21,7 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The reply to the `request` of a review: the `response` without its uid. Null never responds.
+/// A webhook's logic: it maps the `request` of a review to the `response` without its uid. If it returns null, the server never responds.
 type Handler = dyn Fn(&Value) -> Value + Send + Sync;
 
 /// A server that handles admission reviews. It redirects `/moved/REST` to `/REST`.
@@ -41,7 +41,7 @@ struct Recorded {
 }
 
 impl HookServer {
-    /// Starts a server that is known as `localhost` and as the Service `hook` of the namespace `default`.
+    /// Starts a webhook server whose certificate is valid for `localhost` and for the Service `hook` in the namespace `default`.
     pub async fn start(handler: impl Fn(&Value) -> Value + Send + Sync + 'static) -> Self {
         let names = ["localhost", "127.0.0.1", "hook.default.svc"];
         let key = KeyPair::generate().expect("key");
@@ -73,13 +73,14 @@ impl HookServer {
         }
     }
 
-    /// A `clientConfig` that leads here.
+    /// Returns a `clientConfig` that points to this server.
     pub fn client_config(&self) -> Value {
         let url = format!("https://127.0.0.1:{}/review", self.address.port());
         json!({"url": url, "caBundle": self.ca_bundle})
     }
 
-    /// A webhook of a configuration that leads here and is asked about `resources` (`GROUP/PLURAL`) on every operation.
+    /// Returns a webhook entry for a webhook configuration that points to this server and matches every operation on `resources`
+    /// (`GROUP/PLURAL`).
     pub fn webhook(&self, name: &str, resources: &[&str]) -> Value {
         let rules = resources.iter().map(|resource| {
             let (group, plural) = resource.split_once('/').expect("a slash");
@@ -91,17 +92,17 @@ impl HookServer {
         })
     }
 
-    /// The requests that were asked about since the last time.
+    /// Returns the admission requests that the server has received since the last call.
     pub fn take(&self) -> Vec<Value> {
         std::mem::take(&mut self.recorded.requests.lock())
     }
 
-    /// Paths and queries that were called.
+    /// Returns the paths and queries of the requests that the server has received.
     pub fn paths(&self) -> Vec<String> {
         self.recorded.paths.lock().clone()
     }
 
-    /// Connections that were made.
+    /// Returns the number of connections that the server has accepted.
     pub fn connections(&self) -> usize {
         self.recorded.connections.load(Ordering::Relaxed)
     }
@@ -175,7 +176,7 @@ pub fn allowed() -> Value {
     json!({"allowed": true})
 }
 
-/// The response of a webhook that refuses, and why.
+/// Returns the response of a webhook that denies the request with `message`.
 pub fn denied(message: &str) -> Value {
     json!({"allowed": false, "status": {"message": message, "reason": "Forbidden", "code": 403}})
 }

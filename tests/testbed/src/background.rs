@@ -1,4 +1,4 @@
-//! A program that goes on in the background while a test looks at what it has said so far.
+//! A program that runs in the background while a test inspects its output so far.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -41,7 +41,7 @@ impl Background {
         })
     }
 
-    /// Waits until it says a line with this in it.
+    /// Waits until the program prints a line that contains `part`.
     pub fn says(&mut self, part: &str, limit: Duration) -> Result<()> {
         let deadline = Instant::now() + limit;
         loop {
@@ -68,13 +68,13 @@ impl Background {
         }
     }
 
-    /// What it has said until now.
+    /// Returns the lines that the program has printed so far.
     pub fn so_far(&mut self) -> &[String] {
         self.printed.extend(self.lines.try_iter());
         &self.printed
     }
 
-    /// Asks it to end, as a terminal's Ctrl-C, and waits until it has.
+    /// Interrupts the program as a terminal's Ctrl-C does, and waits until it has exited.
     pub fn interrupt(&mut self) -> Result<()> {
         let id = self.child.id().to_string();
         Command::new("kill").args(["-INT", &id]).status()?;
@@ -82,7 +82,7 @@ impl Background {
         Ok(())
     }
 
-    /// Waits until it ends by itself; everything it said.
+    /// Waits until the program exits by itself, and returns all lines that it printed.
     pub fn ends(mut self, limit: Duration) -> Result<Vec<String>> {
         let deadline = Instant::now() + limit;
         loop {

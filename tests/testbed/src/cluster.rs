@@ -21,10 +21,10 @@ use crate::process::{Process, SHOWN_LINES, tail};
 use crate::sandbox::ensure_root_in_sandbox;
 use crate::wait::eventually;
 
-/// How long a first start may take on a busy machine.
+/// The timeout for a first start on a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A control plane on loopback that runs no pods.
+/// The flags for a control plane on loopback that runs no pods.
 const WITHOUT_NODE: [&str; 3] = [
     "--disable-agent",
     "--advertise-address=127.0.0.1",
@@ -37,7 +37,7 @@ pub struct Cluster {
     pub arguments: Vec<String>,
     port: u16,
     with_node: bool,
-    /// The system's limit for the server; that of the tests without it.
+    /// The limit on open files for the server, or `None` to inherit the limit of the tests.
     open_files: Option<u32>,
     /// Folders that come first on the server's `PATH`.
     programs: Vec<PathBuf>,
@@ -50,12 +50,12 @@ impl Cluster {
         Self::control_plane_and(&[])
     }
 
-    /// The same with further flags.
+    /// Starts a control plane without a node, with additional flags.
     pub fn control_plane_and(flags: &[&str]) -> Result<Self> {
         Self::start(&[&WITHOUT_NODE, flags].concat(), false)
     }
 
-    /// A control plane that may open so many files and no more.
+    /// Starts a control plane that may open at most `limit` files.
     pub fn with_open_files(limit: u32) -> Result<Self> {
         let mut cluster = Self::control_plane()?;
         cluster.stop()?;
@@ -70,7 +70,7 @@ impl Cluster {
         Self::with_node_and(&[])
     }
 
-    /// The same with further flags.
+    /// Starts a control plane and a node that runs real containers, with additional flags. Needs root.
     pub fn with_node_and(flags: &[&str]) -> Result<Self> {
         Self::with_node_and_programs(&[], flags)
     }
@@ -210,12 +210,12 @@ impl Cluster {
         response.with_context(|| tail(&log, SHOWN_LINES))
     }
 
-    /// kill -9.
+    /// Kills the server with SIGKILL.
     pub fn kill(&mut self) -> Result<()> {
         self.server.take().context("not running")?.kill()
     }
 
-    /// SIGTERM, and waits for a clean end.
+    /// Stops the server with SIGTERM, and waits for a clean exit.
     pub fn stop(&mut self) -> Result<()> {
         self.server.take().context("not running")?.stop()
     }

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
 
-/// What a program said and how it ended.
+/// The output and the exit status of a program.
 #[derive(Debug, Clone)]
 pub struct Output {
     pub success: bool,
@@ -14,7 +14,7 @@ pub struct Output {
 }
 
 impl Output {
-    /// Standard output of a success; standard error as the error otherwise.
+    /// Returns the standard output if the program succeeded, and otherwise its standard error as the error.
     pub fn ok(self) -> Result<String> {
         if !self.success {
             bail!("{}{}", self.stdout, self.stderr);
@@ -73,7 +73,7 @@ fn printed(command: &Command, ended: std::io::Result<std::process::Output>) -> R
     Ok(stdout.into_owned())
 }
 
-/// Looks for a part of a text; the error shows both.
+/// Fails unless `text` contains `part`. The error shows both.
 pub fn contains(text: &str, part: &str) -> Result<()> {
     ensure!(text.contains(part), "expected {part:?} in:\n{text}");
     Ok(())

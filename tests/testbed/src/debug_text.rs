@@ -8,7 +8,8 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 const LIST: &str = "XEBEC_DEBUG_TEXT";
-/// Each occurs only in the debug output of a type, and never in a sentence, a manifest or the words of a Go program.
+/// The patterns that reveal Rust's debug text. Each occurs only in the debug output of a type, and never in a sentence, a manifest or the
+/// messages of a Go program.
 const PATTERNS: [&str; 12] = [
     "ApiError: ",
     "ServiceError: ",
@@ -23,17 +24,18 @@ const PATTERNS: [&str; 12] = [
     "DnsName(\"",
     ": Some(",
 ];
-/// These lines are for developers, or worded by the Raft library.
+/// The markers of log lines that are not checked, because they are meant for developers or worded by the Raft library.
 const EXEMPT: [&str; 5] = [" DEBUG ", " TRACE ", "\"DEBUG\"", "\"TRACE\"", "openraft"];
 
 static IS_ALLOWED: AtomicBool = AtomicBool::new(false);
 
-/// Ends the checks for this test, which has a process of its own. Earlier releases show debug text, and this version passes theirs on.
+/// Disables the checks for debug text in this test, which has a process of its own. Earlier releases show debug text, and this version
+/// passes theirs on.
 pub(crate) fn allow() {
     IS_ALLOWED.store(true, Ordering::Relaxed);
 }
 
-/// Checks the log of a process, if it is one of Xebec.
+/// Checks the log of a process for debug text, if the process is Xebec.
 pub(crate) fn check_log(log: &Path) {
     let text = std::fs::read(log).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
@@ -42,7 +44,7 @@ pub(crate) fn check_log(log: &Path) {
     }
 }
 
-/// Checks what a command has printed, if it has run Xebec.
+/// Checks the output of a command for debug text, if the command ran Xebec.
 pub(crate) fn check_output(command: &Command, outputs: [&str; 2]) {
     let mut words = command.get_args().chain([command.get_program()]);
     if words.any(|word| Path::new(word).ends_with("xebec")) {

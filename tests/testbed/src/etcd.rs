@@ -1,6 +1,6 @@
-//! Stores under etcd's API as processes of their own: real etcd 3.4 and 3.5, and `xebec store`.
+//! Runs stores with etcd's API as separate processes: real etcd 3.4 and 3.5, and `xebec store`.
 //!
-//! Knows how each is found and started, not what is asked of it.
+//! This module knows how each is found and started, not which requests are sent to it.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,10 +17,10 @@ use crate::wait::eventually;
 
 /// The release of etcd 3.5 that `scripts/setup-tests.sh` installs.
 const ETCD_3_5: &str = "3.5.1";
-/// How long a first start may take on a busy machine.
+/// The timeout for a first start on a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Whose program serves.
+/// The program that serves etcd's API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Program {
     Etcd34,
@@ -38,7 +38,7 @@ impl Program {
         }
     }
 
-    /// The program, saying little.
+    /// Returns the command that starts the program with little logging.
     pub(crate) fn command(self) -> Result<Command> {
         let program = match self {
             Program::Etcd34 => etcd_3_4("etcd")?,
@@ -61,7 +61,7 @@ pub fn etcd_3_4(program: &str) -> Result<PathBuf> {
     installed_etcd("3.4", program)
 }
 
-/// The same of etcd 3.5.
+/// Returns the path of a program of etcd 3.5: `etcd` or `etcdctl`.
 pub fn etcd_3_5(program: &str) -> Result<PathBuf> {
     installed_etcd(ETCD_3_5, program)
 }
@@ -84,12 +84,12 @@ pub struct Etcdctl {
 }
 
 impl Etcdctl {
-    /// Debian's 3.4 and the installed 3.5, both with the URL that people type as endpoint.
+    /// Returns Debian's etcdctl 3.4 and the installed 3.5, both with the store's URL as the endpoint, as users type it.
     pub fn all(store: &StoreProcess) -> Result<Vec<Self>> {
         Self::at_each(&format!("http://127.0.0.1:{}", store.port()))
     }
 
-    /// The same for any endpoints.
+    /// Returns etcdctl 3.4 and 3.5, both with the given endpoints.
     pub fn at_each(endpoints: &str) -> Result<Vec<Self>> {
         let programs = [etcd_3_4("etcdctl")?, etcd_3_5("etcdctl")?];
         let ctl = |program| Self {
@@ -99,7 +99,7 @@ impl Etcdctl {
         Ok(programs.map(ctl).into())
     }
 
-    /// The same program for another endpoint.
+    /// Returns the same etcdctl program for another endpoint.
     pub fn at(&self, endpoint: impl Into<String>) -> Self {
         Self {
             program: self.program.clone(),
@@ -107,7 +107,7 @@ impl Etcdctl {
         }
     }
 
-    /// A command with these arguments, parted by spaces.
+    /// Returns an etcdctl command with these space-separated arguments.
     pub fn command(&self, arguments: &str) -> Command {
         let mut command = Command::new(&self.program);
         command
@@ -121,13 +121,13 @@ impl Etcdctl {
         run(&mut self.command(arguments), input)
     }
 
-    /// What it says on success.
+    /// Runs etcdctl, which must succeed, and returns its output.
     pub fn ok(&self, arguments: &str) -> Result<String> {
         let printed = self.run(arguments, "")?.ok();
         printed.with_context(|| format!("{} {arguments}", self.program.display()))
     }
 
-    /// Runs it and compares what it says.
+    /// Runs etcdctl with `input`, and compares its output with `expect`.
     pub fn check(&self, arguments: &str, input: &str, expect: &str) -> Result<()> {
         let printed = self.run(arguments, input)?.ok();
         let printed = printed.with_context(|| format!("{} {arguments}", self.program.display()))?;
@@ -138,7 +138,7 @@ impl Etcdctl {
         Ok(())
     }
 
-    /// Runs it and looks for the error that it must end with.
+    /// Runs etcdctl, which must fail with an error that contains `expect`.
     pub fn fail(&self, arguments: &str, expect: &str) -> Result<()> {
         let output = self.run(arguments, "")?;
         anyhow::ensure!(!output.success, "etcdctl {arguments} did not fail");
@@ -150,18 +150,18 @@ impl Etcdctl {
 
 /// One store with one member, on a free port, in a directory of its own; stopped and cleaned when dropped.
 pub struct StoreProcess {
-    /// None only while it is started again. It ends before its directory goes.
+    /// The store's process, which is `None` only during a restart. It is dropped before its directory.
     process: Option<Process>,
     directory: tempfile::TempDir,
     program: Program,
     flags: Vec<String>,
     port: u16,
-    /// The other members of its cluster.
+    /// The processes of the other members of the store's cluster.
     others: Vec<Process>,
 }
 
 impl StoreProcess {
-    /// Starts it with further flags and waits until it takes connections.
+    /// Starts a store with additional flags, and waits until it accepts connections.
     pub fn start(program: Program, flags: &[&str]) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("xebec-store-").tempdir()?;
         let mut flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
@@ -182,7 +182,7 @@ impl StoreProcess {
         Ok(store)
     }
 
-    /// Starts it as one of three members, and lets another lead.
+    /// Starts a store as one of three members, and makes another member the leader.
     pub fn start_follower(program: Program, flags: &[&str]) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("xebec-store-").tempdir()?;
         let names = ["default", "second", "third"];
@@ -247,7 +247,7 @@ impl StoreProcess {
         })
     }
 
-    /// How many other members it has.
+    /// Returns the number of other members in the store's cluster.
     pub fn others(&self) -> usize {
         self.others.len()
     }
@@ -299,7 +299,7 @@ impl StoreProcess {
         })
     }
 
-    /// What the process wrote.
+    /// Returns the log of the store's process.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.directory.path().join("log")).unwrap_or_default()
     }

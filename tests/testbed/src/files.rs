@@ -70,8 +70,8 @@ pub fn provide_images(data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Where the test setup has put what it gets from conda-forge: `bin/helm`, `bin/prometheus`, `bin/postgres` and their like.
-/// None where it could not.
+/// Returns the folder in which the test setup has installed its conda-forge programs, such as `bin/helm`, `bin/prometheus` and
+/// `bin/postgres`. Returns `None` if it could not install them.
 pub fn from_conda() -> Option<PathBuf> {
     let folder = cache()?.join("conda");
     folder.join("bin/helm").is_file().then_some(folder)

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-/// Lets a node run pods however full the machine's disk is, which is not what tests check.
+/// The flag that lets a node run pods however full the machine's disk is, because disk eviction is not what the tests check.
 pub const NO_DISK_EVICTION: &str = "--eviction-hard=memory.available<100Mi";
 
 /// The URL of the API at a master that has a host of its own.

@@ -14,7 +14,7 @@ use crate::process::Process;
 use crate::wait::eventually;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
-/// A command that takes longer is named in the test's output.
+/// The duration above which a command is reported as slow in the test's output.
 const SLOW: Duration = Duration::from_secs(3);
 
 /// Installs a copy of the root `$2` with the host name `$3`. It is one file, because deleting the files of a root can take half a minute.

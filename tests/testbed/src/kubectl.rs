@@ -1,4 +1,4 @@
-//! The real kubectl, in every version that is to be had.
+//! The real kubectl, in every available version.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -41,12 +41,12 @@ impl Kubectl {
         command
     }
 
-    /// Runs to the end, whatever it is.
+    /// Runs kubectl to completion, and returns its output whether or not it succeeds.
     pub fn try_run(&self, arguments: &str, input: &str) -> Result<Output> {
         run(&mut self.command(arguments), input)
     }
 
-    /// Runs; a failure is an error that shows the command and what it said.
+    /// Runs kubectl and returns its output. A failure is an error that shows the command and its output.
     pub fn run(&self, arguments: &str) -> Result<String> {
         self.run_with(arguments, "")
     }
@@ -56,7 +56,7 @@ impl Kubectl {
         response.map_err(|error| error.context(format!("kubectl {arguments}")))
     }
 
-    /// Runs what must fail; returns what it said on standard error.
+    /// Runs a kubectl command that must fail, and returns its standard error.
     pub fn fail(&self, arguments: &str, input: &str) -> Result<String> {
         let output = self.try_run(arguments, input)?;
         anyhow::ensure!(
@@ -68,7 +68,7 @@ impl Kubectl {
     }
 }
 
-/// Splits at blanks; single quotes keep a part together.
+/// Splits a command line at spaces, except within single quotes.
 fn split(line: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;

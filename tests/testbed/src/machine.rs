@@ -1,4 +1,4 @@
-//! Hosts with a server or an agent that runs real containers, and what one asks of a cluster of them. Needs root.
+//! Hosts with a server or an agent that runs real containers, and helpers that query a cluster of them. Needs root.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,17 +16,17 @@ use crate::plan::Planned;
 use crate::process::Process;
 use crate::wait::eventually;
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// The disk of a master that runs no pods is in memory.
 const MASTER_DISK_BYTES: u64 = 1 << 30;
 /// The disk of a node is an ext4, since containerd needs overlays.
 const NODE_DISK_BYTES: u64 = 2 << 30;
 
-/// A host with a process of ours and its data. Containers are cleared away when it is dropped.
+/// A host with a Xebec process and its data. Its containers are removed when it is dropped.
 pub struct Machine {
     pub process: Option<Process>,
-    /// What is started: another version of `xebec`, where a test says so.
+    /// The binary that is started, which is another version of `xebec` if a test says so.
     pub program: PathBuf,
     pub arguments: Vec<String>,
     /// Further variables of the process.
@@ -43,7 +43,7 @@ impl Machine {
         Self::start_program(binary()?, host, role, name, flags)
     }
 
-    /// As [`Machine::start`], with another version.
+    /// Starts a machine like [`Machine::start`], with the binary `program`.
     pub fn start_program(
         program: PathBuf,
         host: Host,
@@ -124,19 +124,19 @@ impl Machine {
         Ok(())
     }
 
-    /// kill -9.
+    /// Kills the server with SIGKILL.
     pub fn kill(&mut self) -> Result<()> {
         self.process.take().context("not running")?.kill()
     }
 
-    /// The whole machine ends as if it had lost power, except that unsynced writes survive, and starts again.
+    /// Restarts the whole machine as after a power loss, except that unsynced writes survive.
     pub fn restart(&mut self) -> Result<()> {
         self.kill()?;
         halt(self.host.command(binary()?), &self.data_dir, &[])?;
         self.spawn()
     }
 
-    /// Goes on with another version, as an upgrade does it.
+    /// Restarts the process with the binary `program`, as an upgrade does.
     pub fn upgrade(&mut self, program: PathBuf) -> Result<()> {
         self.process.take().context("not running")?.stop()?;
         self.program = program;
@@ -147,7 +147,7 @@ impl Machine {
         &self.data_dir
     }
 
-    /// The output of all its starts.
+    /// Returns the path of the log with the output of all of the machine's starts.
     pub fn log(&self) -> PathBuf {
         self.directory.path().join("log")
     }
@@ -208,12 +208,12 @@ pub(crate) fn halt(mut xebec: Command, data_dir: &Path, flags: &[&str]) -> Resul
     run(xebec.args(flags), "")?.ok().map(drop)
 }
 
-/// `xebec token …` against the cluster.
+/// Runs `xebec token …` against the cluster, and returns its output.
 pub fn token(kubeconfig: &Path, arguments: &[&str]) -> Result<String> {
     xebec(kubeconfig, &[&["token"], arguments].concat())
 }
 
-/// `xebec …` against the cluster.
+/// Runs `xebec …` against the cluster, and returns its output.
 pub fn xebec(kubeconfig: &Path, arguments: &[&str]) -> Result<String> {
     let mut command = Command::new(binary()?);
     command
@@ -222,7 +222,7 @@ pub fn xebec(kubeconfig: &Path, arguments: &[&str]) -> Result<String> {
     run(&mut command, "")?.ok()
 }
 
-/// Waits until so many nodes are Ready.
+/// Waits until `wanted` nodes are Ready.
 pub fn ready_nodes(kubectl: &Kubectl, wanted: usize) -> Result<()> {
     eventually("the nodes are Ready", WAIT_TIMEOUT, || {
         let nodes = kubectl.run("get nodes --no-headers")?;

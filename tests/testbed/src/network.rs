@@ -20,7 +20,7 @@ const PROCESS_BRIDGES: &str = "xc";
 /// Its addresses begin with these bytes, which hardly anything else on a test machine uses.
 const PROCESS_RANGE: [u8; 2] = [172, 30];
 
-/// Numbers the networks in this sandbox.
+/// The counter that numbers the networks in this sandbox.
 static NETWORKS: AtomicU8 = AtomicU8::new(0);
 
 /// A /24 that hosts are plugged into. The caller has its first address. It is removed when dropped.

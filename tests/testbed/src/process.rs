@@ -49,12 +49,12 @@ impl Process {
         self.child.id()
     }
 
-    /// The end of its log.
+    /// Returns the end of the process's log.
     pub fn tail(&self) -> String {
         tail(&self.log, SHOWN_LINES)
     }
 
-    /// How it has ended, if it has.
+    /// Returns the exit status if the process has exited.
     pub fn ended(&mut self) -> Result<Option<ExitStatus>> {
         let status = self.child.try_wait()?;
         self.is_reaped = status.is_some();
@@ -76,14 +76,14 @@ impl Process {
         self.send(format!("SIG{name}").parse()?)
     }
 
-    /// kill -9.
+    /// Kills the server with SIGKILL.
     pub fn kill(mut self) -> Result<()> {
         self.child.kill()?;
         self.child.wait()?;
         Ok(())
     }
 
-    /// SIGTERM, and waits for a clean end.
+    /// Stops the server with SIGTERM, and waits for a clean exit.
     pub fn stop(mut self) -> Result<()> {
         self.signal("TERM")?;
         let status = eventually("it ends on SIGTERM", STOP_TIMEOUT, || {

@@ -16,7 +16,7 @@ pub fn released(directory: &tempfile::TempDir) -> Result<Option<PathBuf>> {
     released_at(RELEASES[RELEASES.len() - 1], directory)
 }
 
-/// The binary of one of [`RELEASES`], unpacked; none, and the test counts as skipped, without the outside data.
+/// Unpacks and returns the binary of one of [`RELEASES`]. Without the external test data it returns `None`, and the test counts as skipped.
 pub fn released_at(commit: &str, directory: &tempfile::TempDir) -> Result<Option<PathBuf>> {
     let Some(packed) = skip::outside_data(&format!("released/{commit}/xebec.xz")) else {
         return Ok(None);

@@ -1,6 +1,6 @@
-//! A cluster of stores as processes, under etcd's own flags, as etcd's own client meets them.
+//! A cluster of store processes, started with etcd's own flags and accessed with etcd's own client.
 //!
-//! Knows how they are started and asked, not what is tested.
+//! This module knows how they are started and queried, not what is tested.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -30,18 +30,18 @@ pub struct StoreMember {
 /// Members of one cluster; stopped and cleaned when dropped.
 pub struct StoreCluster {
     pub program: Program,
-    /// They end before the directory goes.
+    /// The cluster's members. They are dropped before their directory.
     pub members: Vec<StoreMember>,
     directory: tempfile::TempDir,
 }
 
 impl StoreCluster {
-    /// Founds a cluster of three under etcd's flags, and these.
+    /// Creates a cluster of three members with etcd's usual flags and the additional `flags`.
     pub fn found(flags: &[&str]) -> Result<Self> {
         Self::found_of(Program::Xebec, flags)
     }
 
-    /// The same of any program.
+    /// Creates a cluster of three members of the given `program`, with the additional `flags`.
     pub fn found_of(program: Program, flags: &[&str]) -> Result<Self> {
         let mut cluster = Self {
             program,
@@ -140,8 +140,8 @@ impl StoreCluster {
             .with_context(|| format!("etcdctl {arguments}"))
     }
 
-    /// Waits until the members serve clients. A new one may answer once before it hears that it still learns, and then
-    /// refuses until it is promoted.
+    /// Waits until the members serve clients. A new member may answer once before it learns that it is still a learner, and then rejects
+    /// requests until it is promoted.
     pub fn await_response(&self, members: &[usize]) -> Result<()> {
         for at in members {
             eventually("the member answers", WAIT_TIMEOUT, || {
@@ -177,7 +177,7 @@ impl StoreCluster {
         Ok(id.context("the member is listed")?.to_owned())
     }
 
-    /// The one of the members that leads.
+    /// Returns the index of the leader among `members`.
     pub fn leader(&self, members: &[usize]) -> Result<usize> {
         for at in members {
             // 3.4's columns: endpoint, id, version, size, is leader, …

@@ -1,4 +1,4 @@
-//! Waiting for a condition instead of for a while.
+//! Helpers that wait for a condition instead of for a fixed time.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,8 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const STEADY_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Backs off: most polls start a kubectl, whose CPU time the tests beside this one need.
+/// Returns the interval before the next poll, which grows with the time waited. Most polls start a kubectl, whose CPU time the concurrent
+/// tests need.
 fn poll_interval(waited: Duration) -> Duration {
     (waited / 4).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
 }
@@ -31,7 +32,7 @@ pub fn eventually<T>(
     }
 }
 
-/// As [`eventually`], for conditions that wait themselves.
+/// Waits like [`eventually`], for an async condition.
 pub async fn eventually_async<T, F: Future<Output = Result<T>>>(
     what: &str,
     timeout: Duration,

@@ -1,4 +1,4 @@
-//! The folder of manifests: applied, healed and pruned, also where files are broken or masters differ.
+//! Tests that the folder of add-on manifests is applied, repaired and pruned, also if files are broken or masters differ.
 
 mod helm;
 mod ingress;
@@ -15,7 +15,7 @@ use tests::{
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// In the wrong order.
+/// A manifest with a custom resource, its namespace and its CRD, deliberately in the wrong order.
 const BOATS: &str = "
 {apiVersion: sea.example/v1, kind: Boat, metadata: {name: one, namespace: sea}, masts: 3}
 ---
@@ -72,7 +72,7 @@ fn has_problem(kubectl: &Kubectl, text: &str) -> Result<()> {
 }
 
 #[test]
-fn files_are_applied_healed_and_pruned() -> Result<()> {
+fn addon_manifests_are_applied_repaired_and_pruned() -> Result<()> {
     let mut cluster = Cluster::control_plane_and(&["--disable-helm-controller"])?;
     let (kubectl, folder) = (cluster.kubectl()?, folder(cluster.data_dir())?);
     let all = ["a", "b", "c"].map(|name| config_map(name, &format!("{name}ä")));
@@ -142,7 +142,7 @@ fn files_are_applied_healed_and_pruned() -> Result<()> {
     prints(&kubectl, "get secrets -n kube-system -o name", "")
 }
 
-/// Runs the commands that `xebec status` shows.
+/// Deletes the objects that pruning has held back, by running the commands that `xebec status` shows.
 fn delete_held_objects(kubectl: &Kubectl, expected: usize) -> Result<()> {
     let printed =
         xebec(kubectl.kubeconfig(), &["status"]).unwrap_or_else(|error| error.to_string());
@@ -184,9 +184,9 @@ fn the_ingress_flag_leaves_another_traefik_alone() -> Result<()> {
     )
 }
 
-/// Healing applies again and again. A default inside an atomic struct, here `fieldRef`, must not count as a change.
+/// Add-ons are reapplied periodically to repair them. A default inside an atomic struct, here `fieldRef`, must not count as a change.
 #[test]
-fn applying_again_changes_nothing() -> Result<()> {
+fn reapplying_an_addon_changes_nothing() -> Result<()> {
     let cluster = Cluster::control_plane_and(&["--controllers=serviceaccount-controller"])?;
     let kubectl = cluster.kubectl()?;
     let apply = || {
@@ -203,7 +203,7 @@ fn applying_again_changes_nothing() -> Result<()> {
 }
 
 #[test]
-fn masters_whose_folders_differ_do_not_fight() -> Result<()> {
+fn masters_with_different_addon_folders_do_not_overwrite_each_other() -> Result<()> {
     let network = Network::new()?;
     let start = |last: u8, join: &[String]| {
         let host = network.host(last)?;

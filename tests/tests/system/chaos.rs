@@ -1,6 +1,6 @@
-//! The short form of chaos, five minutes in all: members of the store under mixed faults by a fixed seed and by a fresh
-//! one, and whole masters by a fixed one; leaders of the store that are killed; members that lose power; and proof that the
-//! checkers find bugs. The long forms are in docs/development/README.md.
+//! The short form of the chaos tests, five minutes in all: store members under mixed faults with a fixed seed and a fresh one, whole
+//! masters with a fixed seed, store leaders that are killed, members that lose power, and proof that the checkers find bugs. The long forms
+//! are described in docs/development/README.md.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -9,7 +9,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use tests::{binary, built, contains};
 
-/// `chaos COMMAND FLAGS`: what it says.
+/// Runs `chaos COMMAND FLAGS`, and returns its output.
 pub fn run_chaos(command: &str, flags: &[&str]) -> Result<String> {
     let directory = tempfile::tempdir()?;
     // As root, it too runs only in a sandbox.
@@ -30,9 +30,10 @@ fn chaos(flags: &[&str]) -> Result<()> {
     contains(&printed, "linearizable   holds")
 }
 
-/// The short form of the training in `packaging/training.sh`: a server that is killed writes no profile.
+/// This is the short form of the training in `packaging/training.sh`. The servers must exit by themselves, because a server that is killed
+/// writes no profile.
 #[test]
-fn servers_of_a_benchmark_end_by_themselves() -> Result<()> {
+fn benchmark_servers_exit_by_themselves() -> Result<()> {
     for load in [
         "api --only=create --operations=100",
         "store --only=put-100 --seconds=0.1",
@@ -77,8 +78,8 @@ fn a_small_fleet_is_created_rolled_and_removed_on_three_masters() -> Result<()> 
     contains(&std::fs::read_to_string(plot)?, "xebec, 3 masters")
 }
 
-/// The checkers are worth something: in a store with a bug, each that exists for that bug finds it. That they find nothing
-/// without one is what the tests below hold. `scripts/build-planted-bugs.sh` builds that store.
+/// Shows that the checkers work: in a store with a planted bug, each checker that exists for that bug finds it. The tests below show that
+/// they find nothing without a bug. `scripts/build-planted-bugs.sh` builds that store.
 #[test]
 fn every_planted_bug_is_found() -> Result<()> {
     let store = format!("--program={}", built("planted-bugs")?.display());
@@ -88,17 +89,17 @@ fn every_planted_bug_is_found() -> Result<()> {
 }
 
 #[test]
-fn nothing_promised_is_broken_under_faults_by_a_fixed_seed() -> Result<()> {
+fn store_guarantees_hold_under_faults_with_a_fixed_seed() -> Result<()> {
     chaos(&["--seed=1"])
 }
 
 #[test]
-fn nothing_promised_is_broken_under_faults_by_a_fresh_seed() -> Result<()> {
+fn store_guarantees_hold_under_faults_with_a_fresh_seed() -> Result<()> {
     chaos(&[])
 }
 
 #[test]
-fn whole_masters_keep_their_promises_under_faults() -> Result<()> {
+fn guarantees_of_whole_masters_hold_under_faults() -> Result<()> {
     // Fewer calls: a master has more to do for each.
     chaos(&[
         "--level=cluster",
@@ -108,9 +109,9 @@ fn whole_masters_keep_their_promises_under_faults() -> Result<()> {
     ])
 }
 
-/// How long writes stand still is a matter of the machine, and checked by the long form.
+/// How long writes stall depends on the machine, and is checked only by the long form.
 #[test]
-fn nothing_is_lost_with_leaders_that_are_killed_and_time_goes_forwards() -> Result<()> {
+fn killing_leaders_loses_no_write_and_time_never_goes_backwards() -> Result<()> {
     let flags = ["--level=store", "--runs=2", "--write-limit=0"];
     let printed = run_chaos("failover", &flags)?;
     contains(&printed, "2 runs")?;

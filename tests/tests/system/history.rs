@@ -16,7 +16,7 @@ fn until<T>(what: &str, attempt: impl FnMut() -> Result<T>) -> Result<T> {
     eventually(what, Duration::from_secs(120), attempt)
 }
 
-/// `xebec` with the kubeconfig of a kubectl.
+/// Runs `xebec` with the kubeconfig of `kubectl`, and returns its output whether or not it succeeds.
 fn try_xebec(kubectl: &Kubectl, arguments: &str) -> Result<Output> {
     let mut command = Command::new(binary()?);
     run(
@@ -43,7 +43,7 @@ fn fails(kubectl: &Kubectl, arguments: &str, expected: &str) -> Result<()> {
     contains(&(output.stdout + &output.stderr), expected)
 }
 
-/// The newest first.
+/// Returns the changes that `xebec history` lists, newest first.
 fn changes(kubectl: &Kubectl, arguments: &str) -> Result<Vec<Value>> {
     let mut list: Value = serde_json::from_str(&xebec(
         kubectl,

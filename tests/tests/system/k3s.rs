@@ -92,7 +92,7 @@ impl Master {
 }
 
 #[test]
-fn two_servers_start_by_flags_and_variables() -> Result<()> {
+fn two_servers_start_from_k3s_flags_and_variables() -> Result<()> {
     let first = Folder::new(&[])?.start(
         "K3S_TOKEN=SECRET K3S_NODE_NAME=one k3s server --cluster-init --tls-san=cluster.example.org --disable traefik,servicelb \
          --write-kubeconfig-mode 644 -o kube/k3s.yaml --flannel-backend=wireguard-native --flannel-external-ip \
@@ -220,7 +220,7 @@ fn a_hardened_configuration_takes_effect() -> Result<()> {
 }
 
 #[test]
-fn what_cannot_work_says_what_to_change() -> Result<()> {
+fn unsupported_k3s_setting_fails_with_advice_on_what_to_change() -> Result<()> {
     let folder = Folder::new(&[
         (
             "config.yaml",

@@ -14,7 +14,7 @@ use tests::{Cluster, contains, eventually, repository, run};
 use cluster::Monitored;
 use prometheus::{Prometheus, documents, installed, items, promtool, text};
 
-/// Alerts that a busy machine may rightly raise.
+/// The alerts that may legitimately fire on a busy machine.
 pub const OF_LOAD: &str = "XebecStoreSlowDisk|XebecStoreWritesFailing|XebecFrequentLeaderChanges";
 
 pub fn shipped(file: &str) -> PathBuf {
@@ -165,7 +165,7 @@ fn each_alert_fires_only_when_it_should_and_is_documented() -> Result<()> {
 }
 
 #[test]
-fn a_master_runs_without_a_taken_port_and_binds_it_later() -> Result<()> {
+fn master_starts_while_the_scheduler_port_is_in_use_and_binds_it_later() -> Result<()> {
     let port = tests::free_port()?;
     let taken = TcpListener::bind(("127.0.0.1", port))?;
     let mut cluster = Cluster::control_plane_and(&[&format!("--scheduler-port={port}")])?;

@@ -29,7 +29,7 @@ impl Packages {
         .ok()
     }
 
-    /// The one that a pattern of the shell matches.
+    /// Returns the package file that matches a shell pattern.
     pub fn file(&self, pattern: &str) -> Result<PathBuf> {
         Ok(self.0.join(self.shell(&format!("ls {pattern}"))?.trim()))
     }
@@ -78,9 +78,10 @@ impl Packages {
     }
 }
 
-/// The short form of packaging, for the gate. The installer downloads from loopback; the package manager only records what it is given.
+/// This is the short form of the packaging test, for the gate. The installer downloads from loopback, and the package manager only records
+/// what it is given.
 #[test]
-fn packages_are_whole_and_the_installer_takes_no_other() -> Result<()> {
+fn packages_are_intact_and_the_installer_accepts_only_intact_ones() -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let packages = Packages::get()?;
     packages.are_whole()?;

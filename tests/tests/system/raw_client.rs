@@ -1,4 +1,4 @@
-//! A client without manners: connections that it may leave unread, bodies that it sends however long they are.
+//! A low-level HTTP client that can misbehave: it may leave connections unread, and sends bodies of any length.
 
 use std::time::Duration;
 
@@ -20,13 +20,13 @@ use tokio_rustls::client::TlsStream;
 /// How long any response may take.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// A user who may do nothing but what everybody may.
+/// The headers of a user who has only the permissions that everybody has.
 pub const NOBODY: [(&str, &str); 2] = [
     ("impersonate-user", "nobody"),
     ("impersonate-group", "system:authenticated"),
 ];
 
-/// An API server, and who asks it.
+/// The address of an API server, and the credentials with which it is called.
 #[derive(Clone)]
 pub struct Client {
     tls: rustls::ClientConfig,
@@ -41,7 +41,7 @@ pub struct Reply {
 }
 
 impl Client {
-    /// As the administrator.
+    /// Creates a client for `cluster` with the administrator's credentials.
     pub async fn of(cluster: &Cluster) -> Result<Self> {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let kubeconfig = Kubeconfig::read_from(cluster.kubeconfig())?;
@@ -53,7 +53,7 @@ impl Client {
         })
     }
 
-    /// A connection on which nothing was said yet.
+    /// Opens a TLS connection for `protocol` on which nothing has been sent yet.
     pub async fn connect(&self, protocol: &str) -> Result<TlsStream<TcpStream>> {
         let mut tls = self.tls.clone();
         tls.alpn_protocols = vec![protocol.as_bytes().to_vec()];
@@ -98,7 +98,7 @@ impl Client {
         Ok(request.body(Full::new(body.into()))?)
     }
 
-    /// The same for HTTP/2.
+    /// Builds a request for HTTP/2.
     pub fn request2(
         &self,
         method: Method,
@@ -112,7 +112,7 @@ impl Client {
             .body(Full::new(body))?)
     }
 
-    /// Asks over a connection of its own and reads the response.
+    /// Sends a request over a new connection, and reads the response.
     pub async fn call(
         &self,
         method: Method,
@@ -126,7 +126,7 @@ impl Client {
         read(response.await.context("no answer")??).await
     }
 
-    /// Asks and reads nothing but the head; the response is open as long as what is returned.
+    /// Sends a request and reads only the response's head. The response stays open as long as the returned value exists.
     pub async fn unread(&self, path: &str, headers: &[(&str, &str)]) -> Result<Unread> {
         let request = Self::request(Method::GET, path, headers, Bytes::new())?;
         let mut sender = self.http1().await?;
@@ -140,7 +140,7 @@ impl Client {
     }
 }
 
-/// A response that waits for its reader.
+/// A response whose body has not been read.
 pub struct Unread {
     pub status: StatusCode,
     _answer: Response<Incoming>,

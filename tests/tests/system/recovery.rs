@@ -1,4 +1,5 @@
-//! A cluster that is left alone comes back by itself, and shows while it has not. Each test has hosts of its own; needs root.
+//! Tests that a cluster recovers without intervention, and reports its problems until it has. Each test has hosts of its own, and needs
+//! root.
 
 mod agents;
 mod full_disks;

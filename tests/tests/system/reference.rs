@@ -26,7 +26,7 @@ use site::{Site, version};
 use state::State;
 use steps::Step;
 
-/// What a busy machine may take to start the pods of a full node.
+/// The timeout for starting the pods of a full node on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(420);
 
 pub struct Settings {
@@ -36,7 +36,7 @@ pub struct Settings {
     pub release: Option<PathBuf>,
     /// A folder of images (`*.tar`) and manifests (`*.yaml`).
     pub further_programs: Option<PathBuf>,
-    /// The steps are repeated for this long, and each runs at least once.
+    /// How long the steps are repeated. Each step runs at least once.
     pub duration: Duration,
 }
 
@@ -98,7 +98,7 @@ impl Reference {
         })
     }
 
-    /// Fails if the cluster does not recover. Other findings are collected, so that one run shows them all.
+    /// Runs one step. It fails only if the cluster does not recover; other findings are collected, so that one run shows them all.
     fn take(&mut self, step: &Step) -> Result<()> {
         let start = Instant::now();
         println!("==> {}", step.name);

@@ -1,6 +1,6 @@
-//! Software that people install, which knows nothing of Xebec, runs as pods, and the leader of three masters is killed under it:
-//! an operator in Python (kopf), which a chart of helm brings with its CRD, its webhook and its hooks; one in Rust (kube),
-//! which brings its own CRD in two versions; Prometheus; PostgreSQL under Patroni. Needs root.
+//! Runs commonly installed software that knows nothing of Xebec as pods, and kills the leader of three masters under it. The software is an
+//! operator in Python (kopf), which a Helm chart installs with its CRD, its webhook and its hooks; an operator in Rust (kube), which
+//! installs its own CRD in two versions; Prometheus; and PostgreSQL under Patroni. Needs root.
 
 mod fleet;
 mod harbor;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow};
 use tests::{Host, Kubectl, Machine, Network, from_conda, ready_nodes, run, token, xebec};
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
 const NAMES: [&str; 3] = ["master-1", "master-2", "master-3"];
@@ -21,7 +21,7 @@ const NAMES: [&str; 3] = ["master-1", "master-2", "master-3"];
 type Step = fn(&Kubectl) -> Result<()>;
 type Software = (&'static str, Step, Step);
 
-/// What each does before and after the leader's death.
+/// The checks of each program, before and after the leader is killed.
 const SOFTWARE: [Software; 4] = [
     ("fleet", fleet::works, fleet::goes_on),
     ("harbor", harbor::works, harbor::goes_on),
@@ -38,7 +38,7 @@ fn master(host: Host, name: &str, join: &[String]) -> Result<Machine> {
 }
 
 #[test]
-fn software_outlives_the_leader() -> Result<()> {
+fn installed_software_keeps_working_when_the_leading_master_is_killed() -> Result<()> {
     if from_conda().is_none() {
         tests::skip::because("helm, Prometheus and PostgreSQL are not installed");
         return Ok(());
@@ -77,7 +77,7 @@ fn software_outlives_the_leader() -> Result<()> {
     all(|(name, _, goes_on)| (name, goes_on), &kubectls[1..])
 }
 
-/// All at once, since each mostly waits, and by turns at these masters.
+/// Runs `step` for all programs concurrently, because each mostly waits, and distributes them over `masters` in turn.
 fn all(step: fn(Software) -> (&'static str, Step), masters: &[Kubectl]) -> Result<()> {
     std::thread::scope(|scope| {
         let steps = SOFTWARE.map(step).into_iter().zip(masters.iter().cycle());

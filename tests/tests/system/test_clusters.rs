@@ -20,7 +20,7 @@ use tests::{Kubectl, binary, eventually};
 const TIMEOUT: Duration = Duration::from_secs(120);
 const NOBODY: u32 = 65534;
 
-/// The home of a user without root, with `xebec` and a temporary directory in it.
+/// The home directory of a non-root user, with `xebec` and a temporary directory in it.
 struct Home(TempDir);
 
 impl Home {
@@ -47,7 +47,7 @@ impl Home {
         self.0.path().join(name)
     }
 
-    /// A program with the caller's user.
+    /// Returns a command that runs `program` in this home, as the test's own user instead of the non-root user.
     fn privileged(&self, program: impl AsRef<Path>, words: &str) -> Command {
         let mut command = Command::new(self.path(program));
         command
@@ -82,7 +82,7 @@ impl Home {
         Run::start(self.command("xebec", &format!("run {flags}")))
     }
 
-    /// No process has this home, and no temporary file is left.
+    /// Checks that no process has this home, and that no temporary file is left.
     fn is_clean(&self) -> Result<()> {
         self.has_no_process()?;
         let left = Vec::from_iter(fs::read_dir(self.path("tmp"))?);

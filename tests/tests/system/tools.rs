@@ -1,4 +1,4 @@
-//! The commands work when things are broken, and all find the cluster by one rule. Needs root.
+//! Tests that the commands work when things are broken, and that all find the cluster by the same rule. Needs root.
 
 mod completion;
 mod failover;
@@ -13,7 +13,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use tests::{Cluster, Output, binary, contains, run, token};
 
-/// Every command that asks the API and ends by itself, with a part of what it prints when it has reached the cluster.
+/// Every command that queries the API and exits by itself, each with a part of its output when it has reached the cluster.
 const COMMANDS: [(&str, &str); 9] = [
     ("status", "API: ready"),
     ("token create", "K10"),
@@ -56,7 +56,7 @@ impl Workstation {
         Ok(station)
     }
 
-    /// The arguments are a part of a shell's command line.
+    /// Runs `xebec` with `arguments`, which are interpreted as part of a shell command line.
     fn run(&self, arguments: &str) -> Result<Output> {
         // The overlay only provides the mount point, which the host need not have.
         let mount = "cd && mount -t overlay overlay -o lowerdir=etc:/etc /etc && mount --bind etc/xebec /etc/xebec";
@@ -134,7 +134,7 @@ fn every_command_finds_the_cluster_by_one_rule() -> Result<()> {
 }
 
 #[test]
-fn mistakes_get_a_message_that_helps() -> Result<()> {
+fn usage_mistakes_get_a_helpful_message() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let station = Workstation::with_master(cluster.data_dir())?;
     station.write(

@@ -29,14 +29,14 @@ pub fn in_browser(script: &str, cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-fn the_page_shows_who_changed_what() -> Result<()> {
+fn web_page_shows_who_changed_what() -> Result<()> {
     in_browser("timeline.py", &Cluster::control_plane()?)?;
     let without = Cluster::control_plane_and(&["--history-retention=0"])?;
     in_browser("no_history.py", &without)
 }
 
 #[test]
-fn page_report_and_status_say_why_workloads_do_not_run() -> Result<()> {
+fn web_page_report_and_status_say_why_workloads_do_not_run() -> Result<()> {
     let mut cluster = Cluster::with_node_and(&["--etcd-snapshot-schedule-cron=@every 10s"])?;
     let (kubectl, kubeconfig) = (cluster.kubectl()?, cluster.kubeconfig());
     let workloads = fs::read_to_string(repository().join("tests/tests/system/ui/workloads.yaml"))?;

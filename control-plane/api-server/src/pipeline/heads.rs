@@ -1,5 +1,5 @@
-//! The memory of large request heads. Authentication comes before flow control and may wait for an issuer or a webhook, so
-//! nothing else limits how many of them a client without credentials keeps in memory.
+//! Limits the memory used by large request heads. Authentication comes before flow control and may wait for an issuer or a webhook, so
+//! nothing else limits how many heads an unauthenticated client keeps in memory.
 
 use std::sync::LazyLock;
 
@@ -8,9 +8,9 @@ use flow_control::{Budget, Reservation};
 
 use crate::endpoints::Request;
 
-/// Smaller heads are not counted. Tokens with hundreds of groups stay below.
+/// The size below which a request head is not counted. Tokens with hundreds of groups stay below it.
 const SMALL_BYTES: usize = 16 << 10;
-/// What a header takes besides its text.
+/// The memory overhead of one header, in addition to its text.
 const BYTES_PER_HEADER: usize = 64;
 
 static HEADS: LazyLock<Budget> = LazyLock::new(|| Budget::new(64 << 20));

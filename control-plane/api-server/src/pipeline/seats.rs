@@ -13,14 +13,15 @@ use futures::future::Either;
 use crate::endpoints::Context;
 use crate::handlers::{Core, subresources, work_estimator};
 
-/// A request that needs seats.
+/// A request that flow control has classified and that needs seats.
 pub(super) struct Classified {
     pub schema: Arc<Classification>,
     is_loopback: bool,
 }
 
 impl Core {
-    /// None for `exec`, logs and their like, and for a call that another request makes: that runs on the other's seats.
+    /// Classifies a request for flow control. Returns `None` for `exec`, logs and similar requests, and for a call made by another request,
+    /// which runs on that request's seats.
     pub(super) fn classify(
         &self,
         user: &UserInfo,

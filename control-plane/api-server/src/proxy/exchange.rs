@@ -1,4 +1,4 @@
-//! One request to another server and its response, over a connection that is open already; upgraded ones byte for byte.
+//! Exchanges one request and response with another server over an open connection. Upgraded connections are copied byte for byte.
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -15,17 +15,17 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use crate::endpoints::Response;
 use crate::endpoints::body::{RequestBody, ResponseBody};
 
-/// The body of a request that is sent on.
+/// The body of a forwarded request.
 pub(crate) type Outgoing = BoxBody<Bytes, hyper::Error>;
 
 /// Another server's response.
 pub(crate) enum Reply {
-    /// The client's connection is joined with the server's.
+    /// The server accepted the upgrade, and the client's connection is joined with the server's.
     Switched(Response),
     Received(http::Response<Incoming>),
 }
 
-/// The body as it arrives. One that asks for an upgrade has none.
+/// Returns the request body as a stream to forward. An upgrade request gets an empty body.
 pub(crate) fn outgoing_body(body: RequestBody, upgrades: bool) -> Outgoing {
     let ready = |bytes| Full::new(bytes).map_err(|never| match never {}).boxed();
     match body {
@@ -35,7 +35,7 @@ pub(crate) fn outgoing_body(body: RequestBody, upgrades: bool) -> Outgoing {
     }
 }
 
-/// Sends a request over HTTP/1.1. Where the server agrees to an upgrade, the client's connection goes on as that.
+/// Sends a request over HTTP/1.1. If the server accepts an upgrade, the client's connection is upgraded too and joined with it.
 pub(crate) async fn exchange<S>(
     stream: S,
     request: Request<Outgoing>,
@@ -66,7 +66,7 @@ where
     Ok(Reply::Received(response))
 }
 
-/// The response for the client, its body as it arrives.
+/// Converts the other server's response to a response for the client, with a streamed body.
 pub(crate) fn passed_on(response: http::Response<Incoming>) -> Response {
     let (mut parts, body) = response.into_parts();
     for name in [CONNECTION, TRANSFER_ENCODING] {

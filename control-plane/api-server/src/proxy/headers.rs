@@ -1,6 +1,6 @@
-//! Which headers of a request another server sees, and which of its response the client sees.
+//! Filters the headers of proxied requests and responses.
 //!
-//! Whoever is reached through the API server must not learn by what the caller showed itself to it.
+//! A server that is reached through the API server must never see the caller's credentials.
 
 use auth::without_token;
 use http::HeaderMap;
@@ -11,7 +11,7 @@ use http::header::{
     SEC_WEBSOCKET_PROTOCOL, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
 };
 
-/// What concerns one connection only.
+/// The hop-by-hop headers, which apply to one connection only.
 const OF_CONNECTION: [HeaderName; 10] = [
     HOST,
     CONNECTION,
@@ -24,7 +24,7 @@ const OF_CONNECTION: [HeaderName; 10] = [
     HeaderName::from_static("keep-alive"),
     HeaderName::from_static("proxy-connection"),
 ];
-/// Who the caller is, or wants to be: the API server has verified that.
+/// The headers that carry the caller's identity or credentials, which the API server has already verified.
 const OF_CALLER: [&str; 4] = [
     "authorization",
     "x-remote-user",
@@ -32,7 +32,7 @@ const OF_CALLER: [&str; 4] = [
     "x-remote-group",
 ];
 const OF_CALLER_PREFIXES: [&str; 2] = ["impersonate-", "x-remote-extra-"];
-/// Whom the API server's own responses may be shown to is not for others to say.
+/// The CORS response headers. A proxied server must not decide which origins may read the API server's responses.
 const CROSS_ORIGIN: [HeaderName; 4] = [
     ACCESS_CONTROL_ALLOW_CREDENTIALS,
     ACCESS_CONTROL_ALLOW_HEADERS,
@@ -41,7 +41,7 @@ const CROSS_ORIGIN: [HeaderName; 4] = [
 ];
 const FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
 
-/// The headers of a request as they are sent on.
+/// Returns the client's request headers, filtered for forwarding.
 pub(crate) fn outgoing(client: &HeaderMap, upgrades: bool) -> HeaderMap {
     let listed = client.get_all(CONNECTION).iter();
     let listed: Vec<String> = listed
@@ -75,18 +75,18 @@ pub(crate) fn outgoing(client: &HeaderMap, upgrades: bool) -> HeaderMap {
     headers
 }
 
-/// Where a proxy shows another server: the path of the API below which its own paths appear.
+/// The API path below which a proxied server's own paths appear.
 #[derive(Clone, Debug)]
 pub(crate) struct ProxyPrefix {
-    /// `/api/v1/namespaces/NAMESPACE/pods/NAME/proxy`.
+    /// The path prefix, such as `/api/v1/namespaces/NAMESPACE/pods/NAME/proxy`.
     pub prefix: String,
     /// The path as the client asked for it.
     pub path: String,
 }
 
 impl ProxyPrefix {
-    /// Makes a request's headers fit for the server: it learns where it is shown, and sends pages in a form in which their
-    /// links can be changed.
+    /// Sets `X-Forwarded-Uri`, so that the proxied server knows its external path. Also removes `Accept-Encoding` from requests for HTML,
+    /// so that the links in the page can be rewritten.
     pub(super) fn set_forwarded_uri(&self, headers: &mut HeaderMap) {
         let accepts = headers.get_all(ACCEPT).iter();
         let mut accepts = accepts.filter_map(|value| value.to_str().ok());
@@ -98,8 +98,8 @@ impl ProxyPrefix {
         }
     }
 
-    /// Makes a response's headers fit for the client: redirects to the server itself lead through the API again. `server`
-    /// is the server's `HOST:PORT`, `asked` that by which the client reached the API.
+    /// Rewrites a response's headers for the client, so that redirects to the proxied server go through the API again. `server` is that
+    /// server's `HOST:PORT`, and `asked` is the address at which the client reached the API.
     pub(super) fn adapt(&self, headers: &mut HeaderMap, server: &str, asked: &str) {
         for name in CROSS_ORIGIN {
             headers.remove(name);
@@ -111,7 +111,7 @@ impl ProxyPrefix {
         }
     }
 
-    /// A redirect or link as the client must see it; none if it may stay.
+    /// Rewrites a redirect or link for the client. Returns `None` if it needs no change.
     pub(super) fn location(&self, text: &str, server: &str, asked: &str) -> Option<String> {
         let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
         let has_host = rest.len() != text.len() || text.starts_with("//");
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_learns_by_what_the_caller_showed_itself() {
+    fn caller_credentials_are_not_forwarded() {
         let token = "base64url.bearer.authorization.k8s.io.YWJj";
         let offered = format!("v4.channel.k8s.io, {token}");
         let client = headers(&[
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn redirects_lead_through_the_api_again() {
+    fn redirects_are_rewritten_to_the_proxy_path() {
         let proxy_prefix = ProxyPrefix {
             prefix: "/api/v1/namespaces/a/pods/p/proxy".into(),
             path: "/api/v1/namespaces/a/pods/p/proxy/".into(),

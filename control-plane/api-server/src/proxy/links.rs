@@ -1,6 +1,6 @@
-//! The links of pages that are shown through the API: those to the page's own server lead through the API again.
+//! Rewrites the links in proxied HTML pages, so that links to the page's own server go through the API again.
 //!
-//! A page is changed while it is passed on; what is no such link stays as it is, byte for byte.
+//! A page is rewritten while it is streamed. Everything except those links is preserved byte for byte.
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -11,7 +11,7 @@ use crate::endpoints::Response;
 use crate::endpoints::body::ResponseBody;
 use crate::endpoints::negotiation::media_type;
 
-/// A page with a longer tag, in bytes, goes on unchanged.
+/// The maximum length of a tag, in bytes. After a longer tag, the page is passed on unchanged.
 const MAX_TAG_BYTES: usize = 16 << 10;
 
 /// The attributes that hold links, by the tag's name.
@@ -43,12 +43,12 @@ const ATTRIBUTES: [(&str, &[&str]); 25] = [
     ("video", &["poster", "src"]),
 ];
 
-/// The content of these is text, whatever it looks like.
+/// The HTML elements whose content is raw text, even if it looks like markup.
 const TEXT_ONLY: [&str; 8] = [
     "iframe", "noembed", "noframes", "script", "style", "textarea", "title", "xmp",
 ];
 
-/// Changes the links of a response, if it is a page that can be read. `lead` gives the link that replaces another.
+/// Rewrites the links in a response, if it is a readable HTML page. `lead` returns the replacement for a link.
 pub(super) fn adapt<F>(response: &mut Response, lead: F)
 where
     F: Fn(&str) -> Option<String> + Send + 'static,
@@ -78,16 +78,16 @@ where
 
 enum State {
     Markup,
-    /// Text, up to these letters.
+    /// Inside raw text or a comment that ends at this string.
     Until(String),
-    /// Nothing is changed any more.
+    /// Rewriting was abandoned, and the rest of the page passes unchanged.
     GivenUp,
 }
 
 struct Page<F> {
     lead: F,
     state: State,
-    /// The beginning of something whose end has not arrived.
+    /// The buffered bytes of a construct whose end has not arrived yet.
     pending: Vec<u8>,
 }
 
@@ -100,7 +100,7 @@ impl<F: Fn(&str) -> Option<String>> Page<F> {
         }
     }
 
-    /// What can be passed on once these bytes have arrived.
+    /// Consumes the next bytes of the page, and returns the output that is ready to be sent.
     fn push(&mut self, bytes: &[u8]) -> Vec<u8> {
         let mut text = std::mem::take(&mut self.pending);
         text.extend_from_slice(bytes);
@@ -116,7 +116,7 @@ impl<F: Fn(&str) -> Option<String>> Page<F> {
         out
     }
 
-    /// Writes the next part, and returns how long it was; none if its end has not arrived.
+    /// Writes the next part of `text` to `out` and returns its input length, or `None` if the part is incomplete.
     fn step(&mut self, text: &[u8], out: &mut Vec<u8>) -> Option<usize> {
         let length = match &self.state {
             State::GivenUp => text.len(),
@@ -141,7 +141,7 @@ impl<F: Fn(&str) -> Option<String>> Page<F> {
         Some(length)
     }
 
-    /// Text that begins with `<`.
+    /// Processes text that begins with `<`. Returns the length consumed, or `None` if the markup is incomplete.
     fn markup(&mut self, text: &[u8], out: &mut Vec<u8>) -> Option<usize> {
         const COMMENT: &[u8] = b"<!--";
         if text.starts_with(COMMENT) {
@@ -186,13 +186,13 @@ impl<F: Fn(&str) -> Option<String>> Page<F> {
 /// A start tag; names are in lower case.
 struct Tag {
     name: String,
-    /// Each name, and where its value is.
+    /// Each attribute's name and the byte range of its value.
     attributes: Vec<(String, std::ops::Range<usize>)>,
     end: usize,
 }
 
 impl Tag {
-    /// None if the tag does not end in this text.
+    /// Parses a start tag. Returns `None` if the tag does not end within `text`.
     fn parse(text: &[u8]) -> Option<Self> {
         // Where the next byte for which this is true is.
         let next = |from: usize, is_wanted: fn(u8) -> bool| {
@@ -248,7 +248,7 @@ fn is_space(byte: u8) -> bool {
 mod tests {
     use super::*;
 
-    /// The page comes in pieces of every size.
+    /// Asserts that `page` is rewritten to `expect`, for every chunk size in which it can arrive.
     fn check(page: &str, expect: &str) {
         for size in 1..=page.len() {
             let lead = |link: &str| link.starts_with('/').then(|| format!("/p{link}"));
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn links_are_led_and_nothing_else_changes() {
+    fn links_are_rewritten_and_nothing_else_changes() {
         for (page, expect) in [
             ("<a href=\"/x\">/x</a>", "<a href=\"/p/x\">/x</a>"),
             (
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_without_an_end_is_not_waited_for() {
+    fn an_overlong_unterminated_tag_is_passed_through() {
         let mut page = Page::new(|_: &str| None);
         let long = format!("<a href=\"{}", "x".repeat(MAX_TAG_BYTES));
         assert_eq!(page.push(long.as_bytes()), long.as_bytes());

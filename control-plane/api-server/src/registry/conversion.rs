@@ -1,7 +1,7 @@
-//! Between the versions of a kind: what a client sees and what is stored.
+//! Converts between the served versions of a kind and its storage version.
 //!
-//! Two built-in kinds have more than one version: events (both groups over one storage) and autoscaling. A row names both
-//! directions. Of a custom resource only `apiVersion` changes, and what the other version does not have is lost.
+//! Two built-in kinds have more than one version: events (both groups share one storage) and autoscaling. A table row names the functions
+//! for both directions. For a custom resource only `apiVersion` changes, and fields that the other version lacks are pruned.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/conversion`.
 
@@ -30,7 +30,7 @@ pub(crate) enum Conversion {
 /// All versions of a custom resource, served or not.
 pub(crate) struct CustomVersions {
     pub spec: Arc<Crd>,
-    /// `None` for the conversion strategy `None`.
+    /// The client of the conversion webhook, or `None` for the conversion strategy `None`.
     pub converter: Option<Arc<Converter>>,
 }
 
@@ -40,10 +40,11 @@ impl CustomVersions {
         versions.find(|version| *version.api_version == *api_version)
     }
 
-    /// Objects as the webhook converts them: neither pruned nor defaulted.
+    /// Converts objects to the version `to` with the webhook, without pruning or defaulting them.
     ///
     /// # Errors
-    /// Those of the webhook.
+    ///
+    /// Returns the conversion webhook's errors.
     pub async fn convert(&self, objects: Vec<Value>, to: &str) -> Result<Vec<Value>, Status> {
         match (&self.converter, self.find(to)) {
             (Some(converter), Some(version)) => converter.convert(objects, version).await,
@@ -54,7 +55,7 @@ impl CustomVersions {
     }
 }
 
-/// Both directions for a built-in kind.
+/// The functions that convert a built-in kind to and from its storage version.
 pub(crate) struct ConversionFuncs {
     pub to_stored: fn(&mut Value),
     pub from_stored: fn(&mut Value),
@@ -79,13 +80,13 @@ impl Conversion {
     }
 }
 
-/// Makes a custom resource one of the stored version of its CRD, in the present state of that.
+/// Converts a custom resource to `version`, the storage version of its CRD, and applies that version's current schema.
 pub(crate) fn convert_to(version: &Version, object: &mut Value) {
     object.set(&["apiVersion"], &*version.api_version);
     version.schema.restore(object);
 }
 
-/// Group, version and kind as served.
+/// The served group, version and kind, with their conversion functions.
 type Row = (&'static str, &'static str, &'static str, ConversionFuncs);
 
 static TABLE: &[Row] = &[
@@ -98,7 +99,7 @@ static TABLE: &[Row] = &[
     ("events.k8s.io", "v1", "Event", events::V1),
 ];
 
-/// The conversion of a served version; none where it is the stored one.
+/// Returns the conversion of a served version, or `None` if it is the storage version.
 pub(crate) fn conversion_for(group: &str, version: &str, kind: &str) -> Option<Conversion> {
     TABLE
         .iter()

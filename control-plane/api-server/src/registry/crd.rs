@@ -1,7 +1,7 @@
 //! The resources that a CustomResourceDefinition defines. `controllers::crd` keeps them in sync with the store.
 //!
-//! A custom resource is written only while its CRD is as the writer knew it ([`CrdState`]). So what the store holds was
-//! written under the newest CRD that is older, and nothing is left of a kind whose objects were cleaned up.
+//! A write of a custom resource succeeds only if its CRD is unchanged since the writer read it ([`CrdState`]). So every stored object was
+//! written under the CRD that was current at that time, and no object remains after a kind was cleaned up.
 //!
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apiserver/customresource_handler.go`.
 

@@ -15,10 +15,10 @@ use crate::registry::Resource;
 use crate::registry::conversion::{CustomVersions, conversion_for};
 use crate::registry::types::CustomType;
 
-/// Objects that one write may have converted. An apply takes two for each version of its managers, and a few to prune.
+/// The maximum number of conversions for one write. An apply needs two for each version of its managers, and a few for pruning.
 const CONVERSIONS_LIMIT: usize = 64;
 
-/// What one write has asked its conversion webhook for.
+/// The conversions that one write has requested from its conversion webhook.
 #[derive(Default)]
 pub(crate) struct Conversions(Mutex<Vec<ConversionRequest>>);
 
@@ -49,10 +49,11 @@ impl Conversions {
         converted.unwrap_or_else(|| Err("the conversion webhook was not called".to_owned()))
     }
 
-    /// Runs `work` until all conversions that it asks for are there, or have failed.
+    /// Runs `work` repeatedly until every conversion that it requests has completed or failed.
     ///
     /// # Errors
-    /// Those of the last run.
+    ///
+    /// Returns the error of the last run.
     pub async fn resolve<T>(
         resource: &Resource,
         work: impl Fn(&Self) -> Result<T, Status>,
@@ -69,7 +70,7 @@ impl Conversions {
         }
     }
 
-    /// A version to which objects still have to be converted.
+    /// Returns a version to which objects still have to be converted.
     fn missing(&self) -> Option<String> {
         let all = self.0.lock();
         let missing = all.iter().find(|request| request.converted.is_none());
@@ -94,7 +95,7 @@ impl Conversions {
     }
 }
 
-/// The versions of the resource that a request writes.
+/// Converts the object that a request writes between the versions of its resource, for field management.
 pub(crate) struct ManagerVersions<'a> {
     pub resource: &'a Resource,
     pub conversions: &'a Conversions,

@@ -1,6 +1,6 @@
-//! Makes an object from a client fit to be stored: metadata that is the server's own, status, generation, validation.
+//! Prepares a client's object for storage: system metadata, status, generation and validation.
 //!
-//! Objects are in the stored version here. What is particular to a kind is asked of its rules.
+//! Objects are in the storage version here. Kind-specific behavior comes from the kind's strategy.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/registry/rest`.
 
@@ -14,7 +14,7 @@ use validation::{NameFormat, SubresourceUpdate, canonical_ip_error, copy_field, 
 
 use crate::registry::Resource;
 
-/// Metadata that a client does not decide.
+/// The metadata fields that the server sets and a client cannot.
 const SYSTEM_FIELDS: [&str; 5] = [
     "uid",
     "creationTimestamp",
@@ -23,10 +23,11 @@ const SYSTEM_FIELDS: [&str; 5] = [
     "generation",
 ];
 
-/// Gives the object the request's namespace.
+/// Sets the object's namespace to that of the request.
 ///
 /// # Errors
-/// 400 where it names another.
+///
+/// Returns 400 if the object names a different namespace.
 pub(crate) fn ensure_namespace(
     resource: &Resource,
     namespace: &str,
@@ -48,10 +49,11 @@ pub(crate) fn ensure_namespace(
     }
 }
 
-/// Prepares and checks a new object; its name is there already.
+/// Prepares and validates a new object, whose name must already be set.
 ///
 /// # Errors
-/// 422 with every field that is wrong.
+///
+/// Returns 422 with every invalid field.
 pub(crate) fn create(
     resource: &Resource,
     object: &mut Value,
@@ -96,10 +98,11 @@ pub(crate) fn create(
     Ok(resource.strategy().warnings(object, None))
 }
 
-/// Prepares and checks a changed object. `resourceVersion` is there in both.
+/// Prepares and validates an updated object. Both objects must have a `resourceVersion`.
 ///
 /// # Errors
-/// 422 with every field that is wrong.
+///
+/// Returns 422 with every invalid field.
 pub(crate) fn update(
     resource: &Resource,
     object: &mut Value,
@@ -170,7 +173,7 @@ pub(crate) fn update_part(
     Ok(Vec::new())
 }
 
-/// The generation counts changes of what is desired, or what else the kind counts.
+/// Increments `metadata.generation` if the desired state has changed, or anything else that the kind's generation policy counts.
 fn count_change(resource: &Resource, object: &mut Value, old: &Value) {
     use validation::GenerationPolicy;
 
@@ -208,7 +211,7 @@ fn keep_system_fields(object: &mut Value, old: &Value) {
     }
 }
 
-/// Whether more than metadata differs, and status where that is written apart from the rest.
+/// Returns whether the objects differ in anything except metadata, and except status if that is a subresource.
 fn differs(resource: &Resource, object: &Value, old: &Value) -> bool {
     let (Some(new), Some(old)) = (object.as_object(), old.as_object()) else {
         return true;
@@ -223,14 +226,14 @@ fn differs(resource: &Resource, object: &Value, old: &Value) -> bool {
         .any(|key| !api_machinery::same_option(new.get(key), old.get(key)))
 }
 
-/// Comes before the kind's validation, whose work the limits bound too.
+/// Checks the object's size limits. Runs before the kind's validation, so that the limits also bound the work of validation.
 fn check_size(resource: &Resource, object: &Value, old: Option<&Value>) -> Result<(), Status> {
     let (kind, mut errors) = (&resource.kind, FieldErrors::new());
     validation::check_size_limits(&kind.group, &kind.kind, object, old, &mut errors);
     invalid(resource, object, errors)
 }
 
-/// What is wrong with changed metadata, as often as upstream says it: once for each of its `checks`.
+/// Validates a metadata update. Each error is repeated `checks` times, because upstream validates metadata that often.
 fn metadata_errors(
     resource: &Resource,
     object: &Value,
@@ -250,7 +253,7 @@ fn metadata_errors(
     errors
 }
 
-/// Whether finalizers without a domain must be Kubernetes' own ones. Kinds that extend the API let others name them.
+/// Returns whether finalizers without a domain must be standard Kubernetes finalizers. Kinds that extend the API allow any name.
 fn has_known_finalizers(resource: &Resource) -> bool {
     const EXTENDING: [&str; 3] = [
         "admissionregistration.k8s.io",
@@ -260,7 +263,7 @@ fn has_known_finalizers(resource: &Resource) -> bool {
     !resource.kind.is_custom() && !EXTENDING.contains(&&*resource.kind.storage_group)
 }
 
-/// The sentences about a name in a kind's format.
+/// Validates a name against a kind's name format and returns the error messages.
 pub(crate) fn name_errors(format: NameFormat, name: &str) -> Vec<String> {
     match format {
         NameFormat::DnsSubdomain => dns_subdomain_errors(name),
@@ -274,8 +277,11 @@ pub(crate) fn name_errors(format: NameFormat, name: &str) -> Vec<String> {
     }
 }
 
+/// Converts validation errors to a `Status`.
+///
 /// # Errors
-/// 422 if there are errors.
+///
+/// Returns 422 unless `errors` is empty.
 pub(crate) fn invalid(
     resource: &Resource,
     object: &Value,
@@ -298,8 +304,11 @@ pub(crate) fn invalid(
     ))
 }
 
+/// Checks that the object's name matches the name in the URL.
+///
 /// # Errors
-/// 400 where the object's name is not the URL's.
+///
+/// Returns 400 if the names differ.
 pub(crate) fn check_name(object: &Value, name: &str) -> Result<(), Status> {
     match object.name() {
         own if own == name => Ok(()),
@@ -312,8 +321,7 @@ pub(crate) fn check_name(object: &Value, name: &str) -> Result<(), Status> {
     }
 }
 
-/// # Errors
-/// 422, as for an update without resourceVersion.
+/// Returns the 422 error for an update without a `resourceVersion`.
 pub(crate) fn missing_resource_version(resource: &Resource, name: &str) -> Status {
     let path = FieldPath::root("metadata");
     let error = FieldError::invalid(

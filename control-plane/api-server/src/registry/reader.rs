@@ -1,4 +1,4 @@
-//! The caches as parts inside the API server read them: parsed objects by group and resource, without a request.
+//! Read access to the caches for components inside the API server: parsed objects by group and resource, without a request.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

@@ -1,4 +1,4 @@
-//! A resource at run time: a row of the table of kinds in one served version, with what the verbs need at hand.
+//! A resource at run time: one kind from the table of kinds in one served version, with everything that the request handlers need.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/registry/generic/registry/store.go`.
 
@@ -22,27 +22,27 @@ use crate::storage::store::Revision;
 pub(crate) struct Resource {
     pub kind: Arc<Kind>,
     pub version: String,
-    /// `v1`, `apps/v1`.
+    /// The group and version, such as `v1` or `apps/v1`.
     pub api_version: String,
-    /// Between this version and the stored one; none where they are the same.
+    /// The conversion between this version and the storage version, or `None` if they are the same.
     pub conversion: Option<Conversion>,
     /// The objects in this version (unless there is a `conversion`). None for kinds that are not stored.
     pub cache: Option<Arc<KindCache>>,
-    /// Where a webhook makes the objects of this version, what fills the cache.
+    /// The view that fills the cache, if a webhook converts objects to this version.
     pub view: Option<Arc<View>>,
     pub strategy_options: &'static StrategyOptions,
     /// The type in this version.
     pub types: Types,
-    /// The type in the stored version, which the kind's rules know; none for custom resources.
+    /// The type in the storage version, on which the kind's strategy works. `None` for custom resources.
     pub stored_type: Option<TypeId>,
-    /// For a custom resource the state of its CRD.
+    /// The state of the CRD, if this is a custom resource.
     pub crd_state: Option<Arc<CrdState>>,
-    /// For a custom resource all its versions.
+    /// All versions of the CRD, if this is a custom resource.
     pub versions: Option<Arc<CustomVersions>>,
 }
 
 impl Resource {
-    /// A built-in kind in one of its versions.
+    /// Creates the resource for one version of a built-in kind.
     pub fn built_in(kind: &Arc<Kind>, version: &str, caches: &Caches) -> Self {
         let cache = kind
             .storage_list_prefix(None)
@@ -67,18 +67,18 @@ impl Resource {
         }
     }
 
-    /// What is particular to the kind.
+    /// Returns the kind-specific REST strategy.
     pub fn strategy(&self) -> &dyn RestStrategy {
         self.types.strategy()
     }
 
-    /// What a new object has in a field that nobody set, if it is written at all.
+    /// Returns the value that an unset field has in a new object, or `None` if the field is omitted.
     pub fn unset(&self, field: &str) -> Option<Value> {
         Schema::global().unset(self.stored_type?, field)
     }
 
-    /// Makes a checked object what can be read back: upstream's store knows no empty lists, nor the `empty` fields that the
-    /// client stated.
+    /// Removes empty lists, and the `empty` fields that the client sent, from a validated object, because upstream's storage preserves
+    /// neither.
     pub fn forget_empty(&self, object: &mut Value, empty: &[EmptyField]) {
         empty.iter().for_each(|field| field.take_out(object));
         if let Some(id) = self.stored_type {
@@ -86,14 +86,14 @@ impl Resource {
         }
     }
 
-    /// The conversion to be made before the kind's rules run: those of built-in kinds know the stored version alone, those of
-    /// custom resources the served one.
+    /// Returns the conversion to apply before the kind's strategy runs. Strategies of built-in kinds work on the storage version, and those
+    /// of custom resources on the served version.
     pub fn before_rules(&self) -> Option<&Conversion> {
         let conversion = self.conversion.as_ref();
         conversion.filter(|_| self.crd_state.is_none())
     }
 
-    /// An object from the cache in the version that the kind's rules know.
+    /// Parses a cached object into the version on which the kind's strategy works.
     pub fn parse(&self, current: &CachedObject) -> Value {
         let mut object = current.parse();
         if let (Some(conversion), Some(_)) = (&self.conversion, &self.crd_state) {
@@ -102,10 +102,11 @@ impl Resource {
         object
     }
 
-    /// The bytes that the store holds for an object in the version that the kind's rules know.
+    /// Encodes an object for the store. The object is in the version on which the kind's strategy works.
     ///
     /// # Errors
-    /// Those of a webhook that converts.
+    ///
+    /// Returns the conversion webhook's errors.
     pub async fn encode(&self, object: &Value) -> Result<Bytes, Status> {
         if let Some(view) = &self.view {
             return codec::encode(&view.to_stored(object).await?);
@@ -120,8 +121,8 @@ impl Resource {
         }
     }
 
-    /// Whether the cache has an object as it is in the store. A custom resource may be converted, or adapted to a CRD that is
-    /// newer than its last write.
+    /// Returns whether the cached object is identical to the stored one. A cached custom resource may have been converted, or adapted to a
+    /// CRD that is newer than its last write.
     pub fn is_cached_as_stored(&self, object: &CachedObject) -> bool {
         self.crd_state.as_ref().is_none_or(|crd_state| {
             let is_converted = self.view.is_some() || self.conversion.is_some();
@@ -129,10 +130,11 @@ impl Resource {
         })
     }
 
-    /// Objects that were read from the store, in the form in which the cache would hold them.
+    /// Converts objects read from the store to the form in which the cache would hold them.
     ///
     /// # Errors
-    /// Those of a webhook that converts.
+    ///
+    /// Returns the conversion webhook's errors.
     pub async fn present(
         &self,
         objects: Vec<Arc<CachedObject>>,
@@ -152,10 +154,11 @@ impl Resource {
         Ok(present.collect())
     }
 
-    /// The same for one object.
+    /// Converts one object read from the store to the form in which the cache would hold it.
     ///
     /// # Errors
-    /// Those of a webhook that converts.
+    ///
+    /// Returns the conversion webhook's errors.
     pub async fn present_one(
         &self,
         object: Arc<CachedObject>,
@@ -164,10 +167,11 @@ impl Resource {
         present.ok_or_else(|| Status::internal_error("the object has no metadata"))
     }
 
-    /// The bytes of a stored object, in the version in which the cache has them.
+    /// Converts the bytes of a stored object to the version that the cache holds.
     ///
     /// # Errors
-    /// Those of a webhook that converts.
+    ///
+    /// Returns the conversion webhook's errors.
     pub async fn shown(&self, stored: Bytes) -> Result<Bytes, Status> {
         match &self.view {
             Some(view) => view.shown(&stored).await,
@@ -175,10 +179,11 @@ impl Resource {
         }
     }
 
-    /// Waits until the cache holds the state that is asked for.
+    /// Waits until the cache is as recent as `read_revision` requires.
     ///
     /// # Errors
-    /// Those of the store, and of a webhook that converts.
+    ///
+    /// Returns the errors of the store and of the conversion webhook.
     pub async fn wait_until_fresh(
         &self,
         caches: &Caches,
@@ -194,11 +199,12 @@ impl Resource {
         }
     }
 
-    /// The same for who reads some objects only. While a webhook refuses one, others can still be read: then this returns
-    /// the cache of the objects as they are stored, for `present` to convert those that are asked for.
+    /// Like `wait_until_fresh`, for callers that read only some objects, which stay readable while a webhook fails on another object. In
+    /// that case it returns the cache of the stored objects, so that `present` can convert only those requested.
     ///
     /// # Errors
-    /// Those of the store.
+    ///
+    /// Returns the store's errors.
     pub async fn wait_until_fresh_or_source(
         &self,
         caches: &Caches,
@@ -217,10 +223,11 @@ impl Resource {
         }
     }
 
-    /// One object as it is at a moment, if there is one.
+    /// Reads one object at `read_revision`. Returns `None` if it does not exist.
     ///
     /// # Errors
-    /// 405 for kinds that are not stored, those of the store, and of a webhook that does not convert this object.
+    ///
+    /// Returns 405 for kinds that are not stored, the store's errors, and the webhook's error if it cannot convert this object.
     pub async fn read(
         &self,
         caches: &Caches,
@@ -244,7 +251,7 @@ impl Resource {
         }
     }
 
-    /// The revision that the cache is exact at.
+    /// Returns the revision up to which the resource's cache is current.
     pub fn revision(&self, caches: &Caches) -> Revision {
         match &self.view {
             Some(view) => view.revision(caches),
@@ -260,17 +267,18 @@ impl Resource {
         }
     }
 
-    /// The cache, for verbs that only stored kinds have.
+    /// Returns the cache, for verbs that only stored kinds support.
     ///
     /// # Errors
-    /// 405 for kinds that are not stored.
+    ///
+    /// Returns 405 for kinds that are not stored.
     pub fn stored(&self, action: &str) -> Result<&Arc<KindCache>, Status> {
         self.cache.as_ref().ok_or_else(|| {
             Status::method_not_supported(&self.kind.group, &self.kind.plural, action)
         })
     }
 
-    /// The key below the kind's prefix.
+    /// Returns an object's key, relative to the kind's key prefix.
     pub fn key(&self, namespace: &str, name: &str) -> String {
         if self.kind.namespaced {
             [namespace, "/", name].concat()

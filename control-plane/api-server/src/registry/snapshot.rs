@@ -1,7 +1,7 @@
 //! A snapshot of the registry: the table of kinds and every resource by group, version and plural.
 //!
-//! A snapshot never changes; another one replaces it while requests run, which go on with the one that they began
-//! with. Everybody who asks what there is (the verbs, discovery, OpenAPI, readers of the caches) asks here.
+//! A snapshot is immutable. When a new one replaces it, running requests keep the one that they began with. The request handlers,
+//! discovery, OpenAPI and the readers of the caches all look up resources here.
 
 mod documents;
 
@@ -28,15 +28,15 @@ type ByPlural = HashMap<String, Arc<Resource>>;
 pub(crate) struct RegistrySnapshot {
     pub table: KindTable,
     by_group: HashMap<String, HashMap<String, ByPlural>>,
-    /// What custom resources come from.
+    /// The CRDs that define the custom resources.
     pub crds: Crds,
-    /// Documents about this snapshot.
+    /// The cached discovery and OpenAPI documents that describe this snapshot.
     documents: Documents,
 }
 
 impl RegistrySnapshot {
-    /// The snapshot of these resources, each in all its versions. A kind whose name or plural its group has already is left
-    /// out: the first one counts.
+    /// Builds a snapshot of the resources, each in all its versions. If two kinds of a group have the same name or plural, only the first
+    /// is included.
     pub fn new(resources: impl IntoIterator<Item = Arc<Resource>>, crds: Crds) -> Self {
         let mut table = KindTable::default();
         let mut by_group: HashMap<String, HashMap<String, ByPlural>> = HashMap::new();
@@ -68,10 +68,11 @@ impl RegistrySnapshot {
         self.get(group, version, plural)
     }
 
-    /// A document about what is served, made at its first use.
+    /// Returns the named document about the served resources, building it with `make` on first use.
     ///
     /// # Errors
-    /// Those of `make`.
+    ///
+    /// Returns the error of `make`.
     pub fn document<E>(
         &self,
         name: &str,
@@ -80,10 +81,11 @@ impl RegistrySnapshot {
         self.document_at(0, name, make)
     }
 
-    /// A document in which others have a part: it is rebuilt when their state is another one.
+    /// Returns a named document that also depends on data outside the snapshot. It is rebuilt with `make` whenever `state` changes.
     ///
     /// # Errors
-    /// Those of `make`.
+    ///
+    /// Returns the error of `make`.
     pub fn document_at<E>(
         &self,
         state: u64,
@@ -97,7 +99,7 @@ impl RegistrySnapshot {
 /// Holds the current snapshot.
 pub(crate) struct Registry {
     snapshot: ArcSwap<RegistrySnapshot>,
-    /// The revision up to which it shows every CRD of custom resources.
+    /// The revision up to which the snapshot reflects all CRDs.
     revision: watch::Sender<Revision>,
 }
 
@@ -127,7 +129,7 @@ impl Registry {
         self.snapshot.load().preferred(group, plural).cloned()
     }
 
-    /// Publishes a new snapshot. What watches a kind that is gone or changed must be ended after that.
+    /// Publishes a new snapshot. The caller must then end the watches of kinds that were removed or changed.
     pub fn replace(&self, next: RegistrySnapshot) {
         self.snapshot.store(Arc::new(next));
     }
@@ -142,19 +144,21 @@ impl Registry {
         self.revision.subscribe()
     }
 
-    /// Waits until the snapshot shows every CRD that was written before this call.
+    /// Waits until the snapshot reflects every CRD that was written before this call.
     ///
     /// # Errors
-    /// Those of the store, and 504 where this takes too long.
+    ///
+    /// Returns the store's errors, and 504 on timeout.
     pub async fn catch_up(&self, caches: &Caches) -> Result<(), Status> {
         caches.catch_up().await.map_err(from_feed)?;
         self.settle(caches).await
     }
 
-    /// Waits until the snapshot shows every CRD that is in its cache.
+    /// Waits until the snapshot reflects every CRD in the watch cache.
     ///
     /// # Errors
-    /// 504 where this takes too long.
+    ///
+    /// Returns 504 on timeout.
     pub async fn settle(&self, caches: &Caches) -> Result<(), Status> {
         let wanted = caches.at_prefix(crd::PREFIX).changed();
         let mut revision = self.revision.subscribe();

@@ -1,6 +1,6 @@
-//! The type of a resource's objects, in two forms: the built-in table, and the schema of a custom resource.
+//! The type of a resource's objects: an entry of the built-in table, or the schema of a custom resource.
 //!
-//! All that is asked of a type is asked here, so that verbs know nothing of the form.
+//! Every operation that depends on the type is here, so that request handlers need not distinguish the two.
 
 mod schema_node;
 
@@ -19,22 +19,22 @@ use crate::registry::manager_versions::ManagerVersions;
 
 pub(crate) use schema_node::CustomType;
 
-/// See the module's documentation.
+/// The type of a resource's objects: a built-in type, or the schema of a custom resource.
 #[derive(Clone)]
 pub(crate) enum Types {
-    /// Kinds without a type of their own take every object.
+    /// A built-in kind with its type and strategy. A kind without a type accepts every object.
     BuiltIn(Option<TypeId>, &'static dyn RestStrategy),
     Custom(Arc<Version>),
 }
 
-/// Who writes, for the ownership of fields: a [`FieldManager`] that does not name the type.
+/// The identity of a writer for field ownership: a [`FieldManager`] without the type.
 pub(crate) struct ManagerOptions<'a> {
     pub api_version: &'a str,
     pub manager: &'a str,
     pub subresource: &'a str,
     pub reset: &'a FieldSet,
     pub now: &'a str,
-    /// `None` for a new object.
+    /// Converts the object to the versions that its managers wrote. `None` for a new object.
     pub versions: Option<ManagerVersions<'a>>,
 }
 
@@ -43,7 +43,7 @@ impl Types {
         Self::BuiltIn(id, rules)
     }
 
-    /// What is particular to the kind.
+    /// Returns the kind-specific REST strategy.
     pub fn strategy(&self) -> &dyn RestStrategy {
         match self {
             Self::BuiltIn(_, rules) => *rules,
@@ -59,12 +59,12 @@ impl Types {
         }
     }
 
-    /// Whether objects have a protobuf form; their metadata always have.
+    /// Returns whether the objects can be encoded as protobuf. Their metadata always can.
     pub fn has_protobuf(&self) -> bool {
         matches!(self, Self::BuiltIn(Some(_), _))
     }
 
-    /// What users of a kind or version that is deprecated are warned of.
+    /// Returns the warning for users of a deprecated kind or version.
     pub fn deprecation(&self) -> Option<&str> {
         match self {
             Self::BuiltIn(_, rules) => rules.deprecation(),
@@ -72,7 +72,7 @@ impl Types {
         }
     }
 
-    /// Where a custom resource has its numbers of replicas, if it can be scaled.
+    /// Returns the paths of a custom resource's replica counts, if it has the scale subresource.
     pub fn scale(&self) -> Option<&Scale> {
         match self {
             Self::BuiltIn(..) => None,
@@ -80,11 +80,12 @@ impl Types {
         }
     }
 
-    /// Brings an object from a client into its stored form: checked, without unknown fields, with all defaults. Returns the
-    /// fields that went; `empty` gets the empty ones.
+    /// Brings a client's object into its stored form: checks its types, prunes unknown fields and applies defaults. Returns the pruned
+    /// fields, and adds the empty ones to `empty`.
     ///
     /// # Errors
-    /// The first value that does not fit.
+    ///
+    /// Returns an error for the first value that does not fit its type.
     pub fn complete(
         &self,
         object: &mut Value,
@@ -102,7 +103,7 @@ impl Types {
         }
     }
 
-    /// A strategic merge patch of an object; none where the type does not say how its lists merge.
+    /// Applies a strategic merge patch to an object. Returns `None` if the type does not define how its lists merge.
     pub fn strategic_merge(
         &self,
         object: &Value,
@@ -115,10 +116,11 @@ impl Types {
         Some(merged)
     }
 
-    /// An applied configuration merged into an object, or into none.
+    /// Merges an apply configuration into `live`, or into an empty object if there is none.
     ///
     /// # Errors
-    /// Conflicts unless `force`; a configuration that does not fit.
+    ///
+    /// Fails on conflicts unless `force` is set, and for a configuration that does not fit the type.
     pub fn apply(
         &self,
         author: &ManagerOptions<'_>,
@@ -136,7 +138,7 @@ impl Types {
         }
     }
 
-    /// An object with everything that a policy's configuration states; none where the type does not say how values merge.
+    /// Merges a mutating policy's apply configuration into an object. Returns `None` if the type does not define how values merge.
     pub fn merge(&self, object: &Value, config: &Value) -> Option<Result<Value, String>> {
         match self {
             Self::BuiltIn(None, _) => None,
@@ -148,7 +150,7 @@ impl Types {
         }
     }
 
-    /// A new or changed object with the owners of its fields brought up to date.
+    /// Returns a new or changed object with its `managedFields` updated.
     pub fn track(&self, author: &ManagerOptions<'_>, live: Option<&Value>, new: Value) -> Value {
         match self {
             Self::BuiltIn(None, _) => new,

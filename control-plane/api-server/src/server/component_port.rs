@@ -15,7 +15,7 @@ use crate::endpoints::body::ResponseBody;
 
 const BIND_RETRY: Duration = Duration::from_secs(5);
 
-/// Whose port it is.
+/// The component whose port is served: kube-scheduler or kube-controller-manager.
 #[derive(Clone, Copy, Debug)]
 pub enum ComponentPort {
     Scheduler,
@@ -25,7 +25,7 @@ pub enum ComponentPort {
 impl ComponentPort {
     pub(super) const CONNECTIONS_LIMIT: usize = 32;
 
-    /// The flag that sets it, without dashes.
+    /// Returns the name of the flag that sets this port, without the leading dashes.
     pub fn flag(self) -> &'static str {
         match self {
             Self::Scheduler => "scheduler-port",
@@ -33,7 +33,7 @@ impl ComponentPort {
         }
     }
 
-    /// The same request on the port of the API; none for what this port does not serve.
+    /// Maps a request URI on this port to the equivalent URI on the API port. Returns `None` for paths that this port does not serve.
     pub(super) fn route(self, uri: &Uri) -> Option<Uri> {
         let name = match self {
             Self::Scheduler => "kube-scheduler",
@@ -54,7 +54,8 @@ impl ComponentPort {
         response
     }
 
-    /// Waits until the address is free. That fails no health check: a second master on a host is healthy, and may be upgraded.
+    /// Binds the address, waiting until it is free. Waiting fails no health check, because a second master on the same host is healthy and
+    /// may be upgraded.
     async fn bind(self, address: SocketAddr) -> TcpListener {
         let mut has_warned = false;
         loop {

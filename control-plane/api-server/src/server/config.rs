@@ -1,4 +1,4 @@
-//! What an API server is given: addresses, certificates, and its authenticator, authorizer and admission plugins.
+//! The configuration of an API server: addresses, certificates, authenticator, authorizer and admission plugins.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/server/config.go`.
 
@@ -16,7 +16,7 @@ use crate::audit::AuditConfig;
 use crate::handlers::extension::{Extension, VirtualResource};
 use crate::handlers::{Document, Settings};
 
-/// What security is built from: reading without a request, and calling as a user.
+/// The server internals from which [`Security`] is built: a reader of the caches, and a backend that calls the API as a user.
 #[derive(Clone)]
 pub struct Inside {
     pub reader: Arc<dyn ObjectReader>,
@@ -31,25 +31,25 @@ pub struct Security {
     pub authenticator: Arc<dyn Authenticator>,
     pub authorizer: Arc<dyn Authorizer>,
     pub impersonation: Arc<dyn Impersonation>,
-    /// In the order in which they run.
+    /// The admission plugins, in the order in which they run.
     pub admission: Vec<Arc<dyn Admission>>,
     pub virtual_resources: Vec<Arc<dyn VirtualResource>>,
-    /// By what this server shows itself to those that serve aggregated APIs.
+    /// The client certificate that this server presents to aggregated API servers.
     pub front_proxy: Option<Arc<dyn rustls::client::ResolvesClientCert>>,
 }
 
 /// Everything that an API server is started with.
 pub struct Config {
-    /// Where to listen; no listener without it.
+    /// The address to listen on. With `None`, the server has no listener.
     pub listen: Option<SocketAddr>,
-    /// Server certificates and how clients' are asked for; without it the listener speaks plain HTTP (tests).
+    /// The server certificates and the settings for client certificates. With `None`, the listener speaks plain HTTP (for tests).
     pub tls: Option<Arc<rustls::ServerConfig>>,
-    /// For connections to nodes' agents; without it `logs` and `exec` are refused.
+    /// The TLS configuration for connections to node agents. With `None`, `logs` and `exec` are rejected.
     pub kubelet_tls: Option<Arc<rustls::ClientConfig>>,
     pub settings: Settings,
-    /// File of the root key that secrets in the store are encrypted under; without it they are plain (tests).
+    /// The file of the root key that encrypts Secrets in the store. With `None`, they are stored as plaintext (for tests).
     pub encryption_key: Option<PathBuf>,
-    /// The audit log; none without it.
+    /// The configuration of the audit log. `None` disables audit logging.
     pub audit: Option<AuditConfig>,
     /// Paths that serve a document for everybody (OpenID discovery).
     pub documents: Vec<(&'static str, Document)>,
@@ -57,6 +57,6 @@ pub struct Config {
     pub extensions: Vec<Arc<dyn Extension>>,
     /// The checks of this master, which `/readyz` shows.
     pub health: Health,
-    /// Builds security on top of the caches.
+    /// Builds authentication, authorization and admission once the caches exist.
     pub security: Box<dyn FnOnce(Inside) -> Security + Send>,
 }

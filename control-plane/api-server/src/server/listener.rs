@@ -1,7 +1,7 @@
-//! The network's side: TLS, HTTP/1.1 and HTTP/2, one task per connection.
+//! Accepts connections: TLS, HTTP/1.1 and HTTP/2, with one task per connection.
 //!
-//! What arrives broken is dropped with its connection; a client that does not read, or does not finish its handshake or
-//! its head, is cut off.
+//! Malformed input closes the connection. A client that does not read, or does not finish its handshake or its request head, is
+//! disconnected.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/server/secure_serving.go`.
 
@@ -34,13 +34,14 @@ use crate::handlers::Core;
 use crate::server::component_port::ComponentPort;
 use stalled::CutOffStalled;
 
-/// Connections that are open at once.
+/// The maximum number of open connections.
 const CONNECTIONS_LIMIT: usize = 20_000;
-/// Files of this process that connections leave to the store, the nodes and the logs; a quarter where there are few.
+/// The number of file descriptors reserved for the store, the nodes and the logs. If the process's limit is low, a quarter of it is
+/// reserved.
 const FILES_IN_RESERVE: u64 = 256;
-/// How long to wait after API server failed to accept a connection.
+/// The delay after a failed attempt to accept a connection.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
-/// How often the log reports that none can be accepted.
+/// The minimum interval between warnings that connections cannot be accepted.
 const ACCEPT_WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a TLS handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,16 +49,17 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// A request's headers, URL included, have at most this many bytes over HTTP/2: label selectors may be long.
 const HEADER_BYTES: u32 = 256 << 10;
-/// Requests that one HTTP/2 connection runs at once, as in Kubernetes: its clients open further connections by themselves.
+/// The maximum number of concurrent requests on one HTTP/2 connection, as in Kubernetes, whose clients open further connections when they
+/// need more.
 const STREAMS_PER_CONNECTION: u32 = 100;
 /// How long a connection is kept that answers no HTTP/2 ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(30);
 const PING_INTERVAL: Duration = Duration::from_secs(60);
-/// Bytes that wait for one HTTP/2 stream's reader at most.
+/// The maximum size of the send buffer of one HTTP/2 stream.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
-/// Bytes of small responses that leave an HTTP/2 connection in one write.
+/// The maximum number of bytes of small responses that an HTTP/2 connection coalesces into one write.
 const HELD_BYTES: usize = 48 << 10;
-/// Bytes that wait for the reader of an HTTP/1 connection at most, and a request's headers there.
+/// The maximum size of an HTTP/1 connection's buffers, which also limits the size of a request's headers.
 const CONNECTION_BUFFER_BYTES: usize = 256 << 10;
 
 /// Serves connections until `stop`; running ones are then shut down gracefully.
@@ -106,7 +108,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// As many connections as the system's limit of open files allows.
+/// Returns the maximum number of connections that the system's limit of open files allows.
 fn connections_limit() -> usize {
     let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     files.map_or(CONNECTIONS_LIMIT, |files| {
@@ -151,13 +153,13 @@ async fn connection(
     }
 }
 
-/// Whom a connection is with.
+/// The peer of a connection.
 #[derive(Clone)]
 struct Caller {
     peer: Option<PeerCertificates>,
     remote: IpAddr,
     lasting: ConnectionGuard,
-    /// None on the port of the API.
+    /// The component port on which the connection arrived, or `None` for the API port.
     component: Option<ComponentPort>,
 }
 

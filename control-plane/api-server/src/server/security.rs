@@ -1,5 +1,5 @@
-//! Where the parts of security meet: authentication, authorization, admission and the review kinds, made from the
-//! cluster's certificates and the caches; and what of it the cluster keeps as objects.
+//! Builds authentication, authorization, admission and the review kinds from the cluster's certificates and the caches, and maintains the
+//! security objects that the cluster stores.
 //!
 //! Upstream: `pkg/kubeapiserver`.
 
@@ -27,7 +27,7 @@ use crate::server::config::{Inside, Security};
 
 pub use objects::{ensure_api_server_objects, ensure_security_objects};
 
-/// What an operator configures. The default is a server without flags.
+/// The security options that an operator can configure. The default corresponds to a server without flags.
 #[derive(Clone, Debug, Default)]
 pub struct SecurityOptions {
     pub authentication: AuthenticationOptions,
@@ -49,7 +49,7 @@ impl SecurityOptions {
 /// The cluster's security settings.
 #[derive(Clone, Debug)]
 pub struct SecurityConfig {
-    /// `cluster.local` unless configured.
+    /// The cluster's DNS domain, `cluster.local` by default.
     pub cluster_domain: String,
     /// `https://HOST:PORT` under which clients reach this server.
     pub server_url: String,
@@ -66,8 +66,11 @@ pub struct SecurityParts {
 }
 
 impl SecurityParts {
+    /// Loads the keys and certificates that security needs.
+    ///
     /// # Errors
-    /// When a key or certificate cannot be used.
+    ///
+    /// Fails if a key or certificate is unusable.
     pub fn new(pki: &Pki, config: SecurityConfig) -> Result<Self, PkiError> {
         Ok(Self {
             trust: pki.client_trust()?,
@@ -77,7 +80,7 @@ impl SecurityParts {
         })
     }
 
-    /// The documents by which others verify this cluster's tokens: path and JSON.
+    /// Returns the path and JSON of the OpenID documents with which other parties verify this cluster's tokens.
     pub fn openid_documents(&self) -> [(&'static str, Document); 2] {
         let (config, keys) = (self.token_config(), self.keys.clone());
         let (same, published) = (config.clone(), keys.clone());
@@ -105,7 +108,7 @@ impl SecurityParts {
         )
     }
 
-    /// Builds security on top of the caches.
+    /// Builds authentication, authorization and admission on top of the caches.
     pub fn build(self, inside: Inside) -> Security {
         let default_tolerations = self.config.default_tolerations;
         let reader = inside.reader;

@@ -1,5 +1,5 @@
-//! Forgets the store's history that is older than five minutes, as kube-apiserver does, and sooner what the caches hold for
-//! a while: parsed forms, and their own history.
+//! Compacts the store's history that is older than five minutes, as kube-apiserver does. The caches' parsed objects and their own history
+//! are dropped sooner.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/etcd3/compact.go`.
 
@@ -15,7 +15,8 @@ use crate::storage::cache::Caches;
 const INTERVAL: Duration = Duration::from_secs(300);
 /// How many times in each interval parsed forms are dropped.
 const CLEARINGS: u32 = 10;
-/// For so many of these the caches keep a change: longer than from one bookmark to the next, and than upstream's 75 s.
+/// The number of clearings (see `CLEARINGS`) for which the caches keep a change: longer than the interval between bookmarks, and than
+/// upstream's 75 s.
 const HISTORY_CLEARINGS: usize = 3;
 
 /// Runs until `stop`. Several API servers may do so at once: compacting twice is harmless.

@@ -1,9 +1,9 @@
 //! Encryption at rest: Secrets are encrypted in the store and are plaintext only in the caches.
 //!
-//! [`EncryptedStore`] stands between the API server and its store. It encrypts the values of the kinds in [`ENCRYPTED_PREFIXES`] when they
-//! are written and decrypts them when they are read; every other key passes by. The data keys are in the store themselves,
-//! encrypted under the root key, which is a file on every master: so all masters have the same data keys at the same
-//! revision, and a change of keys is one transaction. Knows nothing of requests.
+//! [`EncryptedStore`] sits between the API server and its store. It encrypts the values of the kinds in [`ENCRYPTED_PREFIXES`] when they
+//! are written and decrypts them when they are read. All other keys pass through. The data keys are themselves in the store, encrypted
+//! under the root key, which is a file on every master. So all masters have the same data keys at the same revision, and a change of keys
+//! is one transaction. Knows nothing of requests.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/value`.
 
@@ -68,7 +68,8 @@ fn is_encrypted(key: &[u8]) -> bool {
         .any(|prefix| key.starts_with(prefix.as_bytes()))
 }
 
-/// A key rotation by 0.3, after a rollback, leaves such values unreadable. That must block nothing else.
+/// Returns whether the key holds an earlier state of a Secret. A key rotation by 0.3, after a rollback, leaves such values unreadable,
+/// which must not block anything else.
 fn is_history(key: &[u8]) -> bool {
     key.starts_with(HISTORY_SECRETS_PREFIX.as_bytes())
 }

@@ -7,7 +7,7 @@ use api_machinery::Status;
 use crate::storage::cache::FeedError;
 use crate::storage::store::{REQUEST_BYTES_LIMIT, StoreError};
 
-/// A failure of the store; a caller that knows better (an expired continue token) looks at the error first.
+/// Converts a store error to a `Status`. A caller with a more specific response (an expired continue token) checks the error first.
 pub fn from_store(error: StoreError) -> Status {
     match error {
         StoreError::Compacted { .. } => Status::list_expired(),
@@ -22,7 +22,7 @@ pub fn from_store(error: StoreError) -> Status {
     }
 }
 
-/// The cache did not get as far as a read needs.
+/// Returns the `Status` for a cache that did not reach the revision that a read needs.
 pub(crate) fn from_feed(error: FeedError) -> Status {
     match error {
         FeedError::Behind { wanted, current } => {

@@ -1,4 +1,4 @@
-//! Leases for Events: objects that go by themselves after an hour. Many share one lease, so that the store has few.
+//! Leases that expire Events after an hour. Many Events share one lease, so that the store has few.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/etcd3/lease_manager.go`.
 

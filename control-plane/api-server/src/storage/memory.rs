@@ -18,7 +18,7 @@ use crate::storage::store::{
     Txn, TxnResult, WatchBatch,
 };
 
-/// The state of a key from one revision on; none after a delete.
+/// The state of a key from one revision on. It has no entry after a delete.
 #[derive(Clone)]
 struct Version {
     revision: Revision,
@@ -50,7 +50,8 @@ impl Default for MemoryStore {
 }
 
 impl MemoryStore {
-    /// A store that holds `entries` at `revision`, and no history before it. It refuses larger transactions than the given size.
+    /// Creates a store that holds `entries` at `revision`, with no earlier history. It rejects transactions larger than
+    /// `max_request_bytes`.
     pub fn with_entries(revision: Revision, entries: Vec<Entry>, max_request_bytes: usize) -> Self {
         let keys = entries.into_iter().map(|entry| {
             (
@@ -126,7 +127,7 @@ impl Inner {
         });
     }
 
-    /// Whether there was anything to delete.
+    /// Deletes a key, and returns whether it existed.
     fn delete(&mut self, revision: Revision, key: Bytes) -> bool {
         let Some(previous) = self.current(&key).cloned() else {
             return false;

@@ -14,7 +14,7 @@ pub(crate) const ETCD: &str = "etcd";
 pub(crate) const INFORMER_SYNC: &str = "informer-sync";
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// Longer than an election, which takes at most 2 s, also if it must be repeated.
+/// The timeout of the quorum probe. It exceeds an election, which takes at most 2 s, even if that must be repeated.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(200);
 
@@ -26,7 +26,7 @@ pub fn quorum_check(health: &Health) -> Check {
     )
 }
 
-/// Probes until it is dropped.
+/// Runs the readiness probe until the future is dropped.
 pub(crate) async fn probe(store: &dyn Store, caches: &Caches, health: &Health) {
     let etcd = quorum_check(health);
     let synced = health.check(
@@ -47,7 +47,7 @@ pub(crate) async fn probe(store: &dyn Store, caches: &Caches, health: &Health) {
 #[error("no quorum: a majority of the masters has not confirmed a read for {QUORUM_TIMEOUT:?}")]
 struct NoQuorum;
 
-/// Errors are retried: an election causes some.
+/// Confirms quorum with a ReadIndex request. Errors are retried until the timeout, because an election causes some.
 async fn quorum_read<F>(read_index: impl Fn() -> F) -> Result<Revision, NoQuorum>
 where
     F: Future<Output = Result<Revision, StoreError>>,
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn an_election_passes_and_a_lost_quorum_fails_in_time() {
+    async fn quorum_probe_survives_an_election_and_times_out_on_lost_quorum() {
         for (outage_seconds, hangs, passes) in [
             (0, false, true),
             (4, false, true),

@@ -1,7 +1,7 @@
-//! What part of a kind a request is about: which keys, which of the objects there, and in which state.
+//! The scope of a request within a kind: which keys, which of their objects, and at which revision.
 //!
-//! The one place that says so. Lists, watches, deletes of collections and informers in this process hand a [`Scope`] to
-//! the cache, and the cache gives out nothing outside it.
+//! This is defined only here. Lists, watches, collection deletes and in-process informers pass a [`Scope`] to the cache, and the cache
+//! returns nothing outside it.
 
 mod keys;
 
@@ -13,7 +13,7 @@ use crate::storage::store::Revision;
 
 pub(crate) use keys::Keys;
 
-/// A part of a kind.
+/// The subset of a kind's objects that a request covers, and the revision at which it reads them.
 #[derive(Clone, Debug)]
 pub(crate) struct Scope {
     namespace: String,
@@ -22,15 +22,15 @@ pub(crate) struct Scope {
     pub read_revision: ReadRevision,
 }
 
-/// Which state a request asks for.
+/// The revision at which a request reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadRevision {
-    /// Any that is at hand.
+    /// Any revision that is available.
     Any,
-    /// One with every write that was acknowledged before.
+    /// A revision that includes every write acknowledged before the request.
     Newest,
     NotOlderThan(Revision),
-    /// The state at this revision: a list shows it, a watch sends what came after.
+    /// Exactly this revision: a list returns its state, and a watch sends the changes after it.
     At(Revision),
 }
 
@@ -40,7 +40,7 @@ impl Scope {
         Self::in_namespace("")
     }
 
-    /// All objects in a namespace, in every one if it is empty.
+    /// Returns the scope of all objects in a namespace, or in all namespaces if `namespace` is empty.
     pub fn in_namespace(namespace: &str) -> Self {
         Self {
             namespace: namespace.to_owned(),
@@ -65,7 +65,7 @@ impl Scope {
         }
     }
 
-    /// Every object among the same keys.
+    /// Returns the scope with the same keys and no selectors.
     pub fn unfiltered(&self) -> Self {
         Self {
             selection: Selection::everything(),
@@ -78,23 +78,23 @@ impl Scope {
         &self.keys
     }
 
-    /// The one node that objects must be bound to, if the scope says so.
+    /// Returns the node to which objects must be bound, if the scope selects one.
     pub fn node(&self) -> Option<&str> {
         self.selection.node()
     }
 
-    /// Whether every object among the keys is meant.
+    /// Returns whether the scope selects every object among its keys.
     pub fn is_unfiltered(&self) -> bool {
         self.selection.is_everything()
     }
 
-    /// Whether an object among the keys is meant.
+    /// Returns whether the scope's selectors match an object among its keys.
     pub fn selects(&self, object: &CachedObject) -> bool {
         self.selection.matches(object)
     }
 
-    /// What a change means to who sees this scope alone: objects appear when they begin to belong to it, and go when they
-    /// cease to.
+    /// Returns the event type that a watcher of this scope sees for a change, if any. An object is added when it starts to match the scope,
+    /// and deleted when it stops matching.
     pub fn change(&self, event: &CacheEvent) -> Option<EventType> {
         if !self.keys.contain(event.key()) {
             return None;
@@ -110,7 +110,7 @@ impl Scope {
         }
     }
 
-    /// By what the feed decides whom to wake: never less than the scope, and as little more as it can sort by.
+    /// Returns the narrowest index key that covers the whole scope. The feed uses it to decide which watchers to wake.
     pub fn interest(&self) -> Interest {
         if let Some(node) = self.selection.node() {
             return Interest::Node(node.into());

@@ -1,5 +1,5 @@
-//! The selectors of a request, bound to a kind and made cheap to match against cached bytes: what an object costs grows
-//! with its own labels and with the fields that are asked for, and not with the number of terms.
+//! The selectors of a request, bound to a kind and compiled for cheap matching against cached bytes. The cost per object grows with its own
+//! labels and with the selected fields, not with the number of terms.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/selection_predicate.go`.
 
@@ -12,8 +12,8 @@ use crate::storage::cache::CachedObject;
 use fields::Fields;
 use labels::Labels;
 
-/// Terms that a selector may have. Those that people and programs write have a few; what names many objects names them as
-/// the values of one term.
+/// The maximum number of terms in a selector. Real selectors have only a few, and those that name many objects list them as the values of
+/// one term.
 const TERMS_LIMIT: usize = 1000;
 
 impl LabelLookup for CachedObject {
@@ -22,7 +22,7 @@ impl LabelLookup for CachedObject {
     }
 }
 
-/// Both selectors of a request.
+/// The label selector and the field selector of a request.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Selection {
     labels: Labels,
@@ -35,8 +35,11 @@ impl Selection {
         Self::default()
     }
 
+    /// Parses and compiles a request's label and field selectors.
+    ///
     /// # Errors
-    /// 400 for what cannot be understood or is too much, or for fields that the kind cannot be filtered by.
+    ///
+    /// Returns 400 for a selector that is malformed or too large, or for fields by which the kind cannot be filtered.
     pub fn new(kind: &Kind, labels: &str, fields: &str) -> Result<Self, Status> {
         let labels = match labels {
             "" => Labels::default(),
@@ -60,12 +63,12 @@ impl Selection {
         self.fields.match_object(object) && self.labels.match_object(object)
     }
 
-    /// The one name that objects must have, if the selection says so.
+    /// Returns the name that objects must have, if the field selector requires one.
     pub fn name(&self) -> Option<&str> {
         self.fields.name()
     }
 
-    /// The one node that pods must be bound to, if the selection says so.
+    /// Returns the node to which pods must be bound, if the field selector requires one.
     pub fn node(&self) -> Option<&str> {
         self.fields.node().filter(|node| !node.is_empty())
     }

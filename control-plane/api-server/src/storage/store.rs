@@ -78,7 +78,7 @@ pub enum Op {
     Get {
         key: Bytes,
     },
-    /// `lease` 0 attaches the key to none.
+    /// Writes a value. A `lease` of 0 attaches the key to no lease.
     Put {
         key: Bytes,
         value: Bytes,
@@ -89,7 +89,7 @@ pub enum Op {
     },
 }
 
-/// All of `then` if every compare holds, all of `otherwise` if not; at one revision.
+/// A transaction, applied at one revision: it runs `then` if every compare holds, and `otherwise` if not.
 #[derive(Clone, Debug, Default)]
 pub struct Txn {
     pub compares: Vec<Compare>,
@@ -99,13 +99,13 @@ pub struct Txn {
     pub fence: Option<Bytes>,
 }
 
-/// What a transaction did.
+/// The result of a transaction.
 #[derive(Clone, Debug)]
 pub struct TxnResult {
     pub succeeded: bool,
-    /// The store's revision after it: the new objects' resourceVersion where it wrote.
+    /// The store's revision after the transaction, which is the resourceVersion of the objects that it wrote.
     pub revision: Revision,
-    /// One for each `Get` of the branch taken, in order.
+    /// The result of each `Get` in the branch taken, in order.
     pub gets: Vec<Option<Entry>>,
 }
 
@@ -117,7 +117,7 @@ pub struct StoreEvent {
     pub revision: Revision,
     /// The new state; none for a delete.
     pub current: Option<Entry>,
-    /// The state before; none for a create, or where compaction has taken it.
+    /// The previous state. `None` for a create, or if compaction has removed it.
     pub previous: Option<Entry>,
 }
 
@@ -136,7 +136,7 @@ pub trait StoreWatch: Send {
     async fn next(&mut self) -> Result<WatchBatch, StoreError>;
 }
 
-/// Why the store did not do as asked.
+/// The reason why a store operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     #[error("required revision {requested} has been compacted, the oldest is {compacted}")]
@@ -159,7 +159,7 @@ pub enum StoreError {
     Unknown(String),
     #[error("the store is out of space: `xebec status` names the cause and the fix")]
     NoSpace,
-    /// For good: nothing that is asked of it will be answered any more.
+    /// The store is permanently closed and will answer no more requests.
     #[error("the store was shut down")]
     Closed,
     #[error("store error: {0}")]
@@ -172,7 +172,8 @@ pub trait Store: Send + Sync + 'static {
     /// Newest state of one key, linearizable.
     async fn get(&self, key: &[u8]) -> Result<(Option<Entry>, Revision), StoreError>;
 
-    /// Entries in key order. `revision` 0 reads the newest, linearizable; `limit` 0 is none.
+    /// Returns the entries of a range in key order. A `revision` of 0 is a linearizable read of the latest state, and a `limit` of 0 means
+    /// no limit.
     async fn range(
         &self,
         range: KeyRange,
@@ -188,7 +189,7 @@ pub trait Store: Send + Sync + 'static {
 
     async fn txn(&self, txn: Txn) -> Result<TxnResult, StoreError>;
 
-    /// Every change in `range` from `from` (inclusive) on.
+    /// Watches every change in `range`, starting at the revision `from` (inclusive).
     async fn watch(
         &self,
         range: KeyRange,
@@ -198,16 +199,16 @@ pub trait Store: Send + Sync + 'static {
     /// A revision that includes every write acknowledged before this call, anywhere (ReadIndex), already applied here.
     async fn read_index(&self) -> Result<Revision, StoreError>;
 
-    /// The applied revision of this member, as it moves.
+    /// Returns a receiver that follows this member's applied revision.
     fn applied(&self) -> watch::Receiver<Revision>;
 
     /// Forgets history before `revision`.
     async fn compact(&self, revision: Revision) -> Result<(), StoreError>;
 
-    /// A lease of `ttl_seconds`, not renewed: the keys attached to it go when it ends.
+    /// Grants a lease of `ttl_seconds` that is never renewed. Its keys are deleted when it expires.
     async fn lease_grant(&self, ttl_seconds: i64) -> Result<i64, StoreError>;
 
-    /// Called before anything is encrypted under the root keys as their file has them now. A store whose backups carry those keys
+    /// Called before anything is encrypted under the root keys that are currently in the file. A store whose backups include the root keys
     /// saves them here.
     async fn keep_root_keys(&self) -> Result<(), StoreError> {
         Ok(())

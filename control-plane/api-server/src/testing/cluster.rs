@@ -1,6 +1,6 @@
 //! A whole API server in memory, with its real authorization and admission, for users with few permissions.
 //!
-//! Tests inside and outside of the crate share this file: it knows the crate by its face alone.
+//! Unit tests and integration tests share this file, so it uses only the crate's public API.
 #![allow(dead_code, reason = "neither side needs all of it")]
 
 use std::net::Ipv4Addr;
@@ -25,7 +25,7 @@ pub(crate) const MERGE: &str = "application/merge-patch+json";
 pub(crate) const STRATEGIC: &str = "application/strategic-merge-patch+json";
 pub(crate) const APPLY: &str = "application/apply-patch+yaml";
 
-/// The server, its namespace `default` and the service account there.
+/// A test API server with the namespace `default` and its service account.
 pub(crate) struct Cluster {
     pub(crate) server: ApiServer,
     pub(crate) pki: Pki,
@@ -56,7 +56,7 @@ fn audit(directory: &Path) -> AuditConfig {
     }
 }
 
-/// What came of a request: the returned object, or the code and the message of the rejection.
+/// The outcome of a request: the returned object, or the code and message of the error.
 pub(crate) type Outcome = Result<Value, (u16, String)>;
 
 impl Cluster {
@@ -64,7 +64,7 @@ impl Cluster {
         Self::start_over(MemoryStore::default()).await
     }
 
-    /// Goes on with what another one left in the store.
+    /// Starts a server over an existing store, with the data that an earlier server left in it.
     pub(crate) async fn start_over(store: MemoryStore) -> Self {
         let directory = tempfile::tempdir().expect("directory");
         let pki = pki(directory.path());
@@ -144,7 +144,7 @@ impl Cluster {
         Ok(serde_json::from_slice(&response).expect("JSON"))
     }
 
-    /// A request by a user who may do what [`Cluster::grant`] gave.
+    /// Sends a request as `user`, who has the permissions given by [`Cluster::grant`].
     pub(crate) async fn by(
         &self,
         user: &str,
@@ -157,7 +157,7 @@ impl Cluster {
             .await
     }
 
-    /// A request by a superuser.
+    /// Sends a request as a superuser.
     pub(crate) async fn ask(
         &self,
         verb: Verb,
@@ -208,7 +208,7 @@ impl Cluster {
         log.expect("an audit log")
     }
 
-    /// Lets a user do something everywhere.
+    /// Grants a user the verbs on the resources, cluster-wide.
     pub(crate) async fn grant(&self, user: &str, verbs: &[&str], group: &str, resources: &[&str]) {
         const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
         let metadata = json!({"generateName": "test-"});

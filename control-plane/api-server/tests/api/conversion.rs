@@ -1,4 +1,4 @@
-//! Custom resources whose versions a webhook converts: a real HTTPS server that knows the same number by two names.
+//! Tests custom resources with a conversion webhook: a real HTTPS server that renames one numeric field between versions.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +14,7 @@ use super::server::{Server, start};
 const NEW: &str = "/apis/example.com/v2/namespaces/default/crates";
 const OLD: &str = "/apis/example.com/v1/namespaces/default/crates";
 
-/// What the number is called in each version.
+/// The name of the numeric field in each version.
 const NAMES: [(&str, &str); 2] = [("example.com/v1", "size"), ("example.com/v2", "amount")];
 
 fn field(version: &str) -> &'static str {
@@ -22,10 +22,10 @@ fn field(version: &str) -> &'static str {
     known.expect("a version").1
 }
 
-/// The number that no version but the stored one can hold.
+/// The value that the test webhook refuses to convert from the storage version.
 const UNLUCKY: u8 = 13;
 
-/// Converts as long as it is not told to fail, and no object has the unlucky number.
+/// Starts a conversion webhook that fails while `fails` is set, and for objects with the value `UNLUCKY`.
 async fn converter(fails: Arc<AtomicBool>) -> HookServer {
     HookServer::start(move |request| {
         if fails.load(Ordering::Relaxed) {
@@ -81,7 +81,7 @@ async fn create(server: &Server, path: &str, name: &str, number: u8) -> Value {
 }
 
 #[tokio::test]
-async fn every_version_shows_and_takes_the_same_objects() {
+async fn every_version_reads_and_writes_the_same_objects() {
     let (server, webhook) = (start().await, converter(Arc::default()).await);
     define(&server, &crates(&webhook)).await;
     for number in 0..5 {
@@ -161,7 +161,7 @@ async fn a_request_that_needs_a_broken_webhook_gets_the_cause() {
 }
 
 #[tokio::test]
-async fn an_object_that_cannot_be_converted_hides_no_other() {
+async fn an_unconvertible_object_does_not_hide_other_objects() {
     let (server, webhook) = (start().await, converter(Arc::default()).await);
     define(&server, &crates(&webhook)).await;
     let elsewhere = |path: &str| path.replace("/default/", "/kube-system/");
@@ -225,7 +225,7 @@ async fn large_objects_are_converted_by_several_calls() {
 }
 
 #[tokio::test]
-async fn a_response_holds_no_more_values_than_a_request() {
+async fn a_webhook_response_with_too_many_values_is_rejected() {
     let zeros = || json!({"result": {"status": "Success"}, "more": vec![0; 500_000]});
     let (server, webhook) = (start().await, HookServer::start(move |_| zeros()).await);
     define(&server, &crates(&webhook)).await;

@@ -72,7 +72,7 @@ pub(super) fn gadget(name: &str, spec: Value) -> Value {
     json!({"apiVersion": "example.com/v1", "kind": "Gadget", "metadata": {"name": name}, "spec": spec})
 }
 
-/// Asks until a response is as expected.
+/// Gets `path` repeatedly until the response satisfies `is`.
 async fn until(server: &Server, path: &str, is: impl Fn(&Result<Value, Status>) -> bool) -> Value {
     let started = Instant::now();
     loop {
@@ -174,7 +174,7 @@ async fn an_object_is_pruned_defaulted_and_validated_by_its_crd() {
 }
 
 #[tokio::test]
-async fn another_version_shows_what_it_has() {
+async fn another_version_serves_only_the_fields_of_its_schema() {
     let server = start().await;
     define(&server, &gadgets()).await;
     let spec = json!({"extra": "x", "size": 1});
@@ -221,7 +221,7 @@ async fn a_changed_crd_applies_to_stored_objects() {
 }
 
 #[tokio::test]
-async fn every_server_syncs_and_one_finalizes() {
+async fn every_server_serves_a_new_crd_and_one_finalizes_its_deletion() {
     let store = MemoryStore::default();
     let mut servers = Vec::new();
     for _ in 0..3 {
@@ -264,7 +264,7 @@ async fn every_server_syncs_and_one_finalizes() {
     }
 }
 
-/// Stores a CRD as older servers did: nobody looks at it.
+/// Writes a CRD directly to the store without validation, as older servers did.
 async fn keep(store: &MemoryStore, crd: &Value) {
     let name = crd["metadata"]["name"].as_str().expect("name");
     let key = format!("/registry/apiextensions.k8s.io/customresourcedefinitions/{name}");
@@ -283,7 +283,7 @@ async fn keep(store: &MemoryStore, crd: &Value) {
 }
 
 #[tokio::test]
-async fn what_older_servers_stored_comes_alive_and_nonsense_harms_nobody() {
+async fn crds_stored_by_older_servers_are_served_and_malformed_ones_do_no_harm() {
     let store = MemoryStore::default();
     let mut kept = gadgets();
     kept["metadata"]["uid"] = "5d0d3b2e-0000-4000-8000-000000000000".into();
@@ -301,7 +301,7 @@ async fn what_older_servers_stored_comes_alive_and_nonsense_harms_nobody() {
 }
 
 #[tokio::test]
-async fn a_name_is_given_once() {
+async fn conflicting_crd_names_are_accepted_only_after_the_first_crd_is_deleted() {
     let server = start().await;
     define(&server, &gadgets()).await;
     let mut rival = gadgets();
@@ -338,7 +338,7 @@ async fn a_crd_of_a_built_in_kind_does_not_touch_its_objects() {
 }
 
 #[tokio::test]
-async fn of_two_that_want_the_same_names_the_first_gets_them_on_every_server() {
+async fn the_first_of_two_conflicting_crds_gets_the_names_on_every_server() {
     let store = MemoryStore::default();
     let mut first = gadgets();
     first["metadata"]["name"] = "widgets.example.com".into();
@@ -364,7 +364,7 @@ async fn of_two_that_want_the_same_names_the_first_gets_them_on_every_server() {
 }
 
 #[tokio::test]
-async fn a_status_may_have_a_default_and_a_wrong_kind_is_an_error_of_the_object() {
+async fn status_may_have_a_default_and_a_wrong_kind_is_a_validation_error() {
     let server = start().await;
     let mut crd = gadgets();
     let schema = crd.pointer_mut("/spec/versions/0/schema/openAPIV3Schema/properties/status");
@@ -380,7 +380,7 @@ async fn a_status_may_have_a_default_and_a_wrong_kind_is_an_error_of_the_object(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_changed_crd_holds_at_once_on_another_server_for_every_kind_of_request() {
+async fn a_changed_crd_takes_effect_at_once_on_another_server_for_all_requests() {
     let one = start().await;
     let other = start_over(one.store.clone(), |_| Vec::new()).await;
     let mut crd = gadgets();
@@ -428,7 +428,7 @@ async fn a_changed_crd_holds_at_once_on_another_server_for_every_kind_of_request
 }
 
 #[tokio::test]
-async fn an_applied_null_is_refused_unless_it_stands_for_a_default() {
+async fn an_applied_null_is_rejected_unless_the_field_has_a_default() {
     let server = start().await;
     define(&server, &gadgets()).await;
     let path = format!("{GADGETS}/a?fieldManager=git");
@@ -480,7 +480,7 @@ async fn a_custom_resource_named_events_does_not_expire() {
 }
 
 #[tokio::test]
-async fn a_watch_sees_the_objects_of_a_deleted_crd_go_before_it_ends() {
+async fn a_watch_sees_the_deletion_of_a_deleted_crds_objects_before_it_ends() {
     let server = start().await;
     define(&server, &gadgets()).await;
     let created = server.post(GADGETS, &gadget("a", json!({}))).await;

@@ -1,7 +1,7 @@
-//! What lists and watches show, held against a plain map: whatever is written, asked and watched in between, the server
-//! must show exactly what the map says, in every form.
+//! A model test of lists and watches: for any interleaving of writes, lists and watches, the server must return exactly what a plain map
+//! holds, in every format.
 //!
-//! Speaks HTTP through a client that others wrote, so that it tests an API server alone as well as the whole binary.
+//! It speaks HTTP through a third-party client, so that it can test an API server alone as well as the whole binary.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
@@ -12,26 +12,26 @@ use http::Request;
 use kube::Client;
 use serde_json::{Value, json};
 
-/// Prefixes of each other, and on either side of the slash in the order of keys.
+/// Namespace names that are prefixes of each other, and that sort on either side of the slash in key order.
 const NAMESPACES: [&str; 6] = ["a", "a-b", "a0", "aa", "ab", "b"];
 const NAMES: [&str; 5] = ["a", "a-b", "a.b", "a0", "b"];
 /// Values of the label `x`; the empty one stands for none.
 const LABELS: [&str; 4] = ["", "1", "2", "30"];
 /// Watches that are open at the same time.
 const WATCHES_LIMIT: usize = 8;
-/// How long an event may take.
+/// The timeout for one watch event.
 const EVENT_LIMIT: Duration = Duration::from_secs(20);
 
-/// Numbers that decide on one step, whatever chance they come from.
+/// The random bytes that determine one step of the test, from any source of randomness.
 pub type Step = [u8; 6];
 
-/// The kind that is written.
+/// The kind under test.
 pub struct Subject {
     pub plural: &'static str,
-    /// A field that it can be selected by, and that never changes.
+    /// An immutable field of the kind that field selectors support.
     pub field: &'static str,
     pub values: [&'static str; 2],
-    /// An object without metadata whose field has a value.
+    /// Builds an object without metadata in which `field` has the given value.
     pub object: fn(&str) -> Value,
 }
 
@@ -39,13 +39,13 @@ pub struct Subject {
 struct Object {
     label: String,
     field: String,
-    /// Each write has its own: tells states of an object apart.
+    /// A number unique to each write, which distinguishes the states of an object.
     number: u64,
 }
 
-/// By namespace and name.
+/// The model's objects by namespace and name.
 type State = BTreeMap<(String, String), Object>;
-/// Type, namespace, name and number.
+/// A watch event: its type, and the object's namespace, name and write number.
 type Event = (&'static str, String, String, u64);
 type Test = fn(&str) -> bool;
 
@@ -61,15 +61,15 @@ const LABEL_SELECTORS: [(&str, Test); 8] = [
     ("x notin (1,30)", |x| x != "1" && x != "30"),
 ];
 
-/// The part of the kind that a question is about.
+/// The subset of the kind that a list or watch requests.
 #[derive(Clone, Debug)]
 struct Part {
-    /// Empty for all.
+    /// The namespace, or empty for all namespaces.
     namespace: &'static str,
     labels: usize,
     fields: usize,
     value: &'static str,
-    /// Named by the path, which only the old way to watch knows.
+    /// An object name in the path, which only the deprecated `/watch/` paths support.
     name: Option<&'static str>,
 }
 
@@ -125,7 +125,7 @@ impl Part {
         self.labels == 0 && self.fields == 0
     }
 
-    /// What a state shows of it, in the order of keys.
+    /// Returns the objects of `state` that belong to this subset, in key order.
     fn shown(&self, state: &State) -> Vec<(String, String, u64)> {
         let of_part = state.iter().filter(|((namespace, name), object)| {
             self.contains((namespace.as_str(), name.as_str()), object)
@@ -146,7 +146,7 @@ fn encoded(text: &str) -> String {
     text.bytes().map(byte).collect()
 }
 
-/// The forms in which objects are asked for: of lists, of watches.
+/// The response formats in which objects are requested, each as a pair for lists and for watches.
 const FORMS: [(&str, &str); 3] = [
     ("application/json", "application/json"),
     (
@@ -173,7 +173,7 @@ struct Watch {
     expected: Vec<Event>,
 }
 
-/// The server under test and the map.
+/// The server under test and the map that models it.
 pub struct Model {
     client: Client,
     subject: Subject,
@@ -215,7 +215,7 @@ impl Model {
         model
     }
 
-    /// Does as the steps say, and then looks at the end of every watch.
+    /// Runs the steps, and then verifies the events of every open watch.
     pub async fn run(&mut self, steps: &[Step]) {
         for step in steps {
             match step[0] % 8 {
@@ -270,7 +270,7 @@ impl Model {
         &self.states.last().expect("the first state").1
     }
 
-    /// Enters a new state, and what each watch must send of it.
+    /// Records a new state of the model, and the events that each watch must send for it.
     async fn enter(&mut self, state: State) {
         let (_, before) = self.states.last().expect("the first state");
         for watch in &mut self.watches {
@@ -336,7 +336,7 @@ impl Model {
         self.enter(state).await;
     }
 
-    /// A list in pages, with changes between them: all show the state of the first.
+    /// Lists in pages with writes in between, and asserts that all pages show the state of the first.
     async fn compare_list(&mut self, step: Step) {
         let part = Part::new(&self.subject, step);
         let limit = usize::from(step[5] % 4);
@@ -369,7 +369,7 @@ impl Model {
         assert_eq!(shown, expected, "{what}");
     }
 
-    /// A list of a state that is no longer the newest.
+    /// Lists at an older revision and compares the result with the model.
     async fn compare_past(&mut self, step: Step) {
         let part = Part::new(&self.subject, step);
         let (revision, state) = &self.states[usize::from(step[5]) % self.states.len()];
@@ -383,7 +383,7 @@ impl Model {
         assert_eq!(shown, part.shown(state), "{part:?} {query}");
     }
 
-    /// Opens a watch in one of the ways that there are.
+    /// Opens a watch in one of the supported ways, chosen by `step`.
     async fn watch(&mut self, step: Step) {
         if self.watches.len() >= WATCHES_LIMIT {
             return;
@@ -440,7 +440,8 @@ impl Model {
         });
     }
 
-    /// Makes a change that the watch must send as its last event, so that nothing can hide behind what was expected.
+    /// Verifies a watch's events. It first makes a change that the watch must send last, so that no unexpected event can hide after the
+    /// expected ones.
     async fn compare_watch(&mut self, watch: Watch) {
         let Some((key, label, field)) = self.any_of(&watch.part) else {
             return;
@@ -459,7 +460,7 @@ impl Model {
         assert_eq!(sent, watch.expected, "{} {:?}", watch.url, watch.part);
     }
 
-    /// Something that a part can hold.
+    /// Returns the key, label and field value of an object that would belong to `part`.
     fn any_of(&self, part: &Part) -> Option<((String, String), &'static str, &'static str)> {
         let all = NAMESPACES.iter().flat_map(|namespace| {
             NAMES.iter().flat_map(move |name| {
@@ -482,7 +483,7 @@ impl Model {
         None
     }
 
-    /// Takes away what a list would show, and nothing else.
+    /// Deletes a collection, and asserts that exactly the objects that a list would return are gone.
     async fn delete_collection(&mut self, mut step: Step) {
         step[1] %= NAMESPACES.len() as u8;
         let part = Part::new(&self.subject, step);
@@ -512,7 +513,7 @@ fn revision(list: &Value) -> u64 {
     text.expect("a list has a version").parse().expect("number")
 }
 
-/// What a watch of a part sends when one state follows another.
+/// Returns the events that a watch of `part` must send when the state changes from `before` to `after`.
 fn events(part: &Part, before: &State, after: &State) -> Vec<Event> {
     let keys: BTreeSet<_> = before.keys().chain(after.keys()).collect();
     let sent = keys.into_iter().filter_map(|key| {
@@ -532,7 +533,7 @@ fn events(part: &Part, before: &State, after: &State) -> Vec<Event> {
     sent.collect()
 }
 
-/// One line of a watch.
+/// Parses one line of a watch response.
 fn event(line: &str) -> Event {
     let event: Value = serde_json::from_str(line).expect("a line of JSON");
     let object = match event["object"]["rows"].as_array() {

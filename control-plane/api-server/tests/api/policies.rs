@@ -1,4 +1,4 @@
-//! Admission policies as users meet them: expressions in the cluster that refuse, warn of and change writes.
+//! Tests admission policies as users see them: CEL expressions that reject, warn about and mutate writes.
 
 use api_client::Verb;
 use serde_json::{Value, json};
@@ -19,7 +19,7 @@ fn constraints(group: &str, resource: &str) -> Value {
     ]})
 }
 
-/// Makes a policy about ConfigMaps, unless its spec says otherwise, and binds it.
+/// Creates and binds a policy, which matches ConfigMaps unless its spec says otherwise.
 async fn enforce(cluster: &Cluster, kind: &str, name: &str, mut spec: Value, mut binding: Value) {
     if spec["matchConstraints"].is_null() {
         spec["matchConstraints"] = constraints("", "configmaps");
@@ -138,7 +138,7 @@ async fn a_binding_gives_its_policy_parameters() {
 }
 
 #[tokio::test]
-async fn a_failing_expression_refuses_unless_it_may_fail() {
+async fn a_failing_expression_rejects_unless_the_failure_policy_ignores_it() {
     for (policy, expect) in [("Fail", Some("no such key: missing")), ("Ignore", None)] {
         let cluster = Cluster::start().await;
         let spec = json!({
@@ -155,7 +155,7 @@ async fn a_failing_expression_refuses_unless_it_may_fail() {
 }
 
 #[tokio::test]
-async fn policies_are_checked_when_they_are_made() {
+async fn policies_are_validated_on_creation() {
     let cluster = Cluster::start().await;
     let path = format!("{GROUP}/validatingadmissionpolicies");
     let mut policy = json!({"metadata": {"name": "p"}, "spec": {
@@ -210,7 +210,7 @@ async fn a_mutating_policy_changes_objects() {
 }
 
 #[tokio::test]
-async fn a_policy_is_asked_again_about_what_it_changed_if_it_wants_to_be() {
+async fn a_mutating_policy_is_reinvoked_only_with_reinvocation_policy_if_needed() {
     for (policy, expect) in [("Never", "i"), ("IfNeeded", "ii")] {
         let cluster = Cluster::start().await;
         let expression = "[JSONPatch{op: 'add', path: '/data/count', value: object.data.?count.orValue('') + 'i'}]";
@@ -228,7 +228,7 @@ async fn a_policy_is_asked_again_about_what_it_changed_if_it_wants_to_be() {
 }
 
 #[tokio::test]
-async fn a_configuration_cannot_replace_a_list_that_is_one_value() {
+async fn an_apply_configuration_cannot_replace_an_atomic_list() {
     let cluster = Cluster::start().await;
     let spec = json!({
         "reinvocationPolicy": "Never",
@@ -248,7 +248,8 @@ async fn a_configuration_cannot_replace_a_list_that_is_one_value() {
     );
 }
 
-/// A value without what differs from run to run. Managers are sorted by time and name: those here write in the order of their names.
+/// Removes from a value everything that differs between runs. Managers are sorted by time and name, so the managers in this test write in
+/// the order of their names.
 fn repeatable(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(repeatable),
@@ -267,7 +268,7 @@ fn repeatable(value: &mut Value) {
     }
 }
 
-/// Every kind of write of a pod: verb, path, media type and body. That of a PUT is merged into the last response.
+/// Returns every kind of write of a pod: verb, path, media type and body. The body of a PUT is merged into the last response.
 fn writes_of_a_pod() -> Vec<(Verb, &'static str, &'static str, Value)> {
     const STRATEGIC: &str = "application/strategic-merge-patch+json";
     let mut new = pod("p");
@@ -333,7 +334,7 @@ fn writes_of_a_pod() -> Vec<(Verb, &'static str, &'static str, Value)> {
     ]
 }
 
-/// The responses to those writes.
+/// Performs the writes of `writes_of_a_pod` and returns their responses.
 async fn life_of_a_pod(cluster: &Cluster) -> Vec<String> {
     let (mut last, mut responses) = (Value::Null, Vec::new());
     for (verb, path, media, mut body) in writes_of_a_pod() {

@@ -1,4 +1,4 @@
-//! Responses in protobuf form, as Go clients ask for them: what they say is what JSON says.
+//! Tests that protobuf responses, as Go clients request them, have the same content as JSON responses.
 
 use std::io::Read;
 
@@ -24,7 +24,7 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 struct Response(StatusCode, String, Vec<u8>);
 
 impl Response {
-    /// What it says, if it is protobuf.
+    /// Decodes the response's protobuf body.
     fn object(&self) -> Value {
         assert_eq!(self.1, ALONE, "{}", String::from_utf8_lossy(&self.2));
         object(&self.2)
@@ -45,7 +45,7 @@ async fn send(server: &Server, head: &str, body: &[u8]) -> TcpStream {
     stream
 }
 
-/// A request whose body, if any, is protobuf too.
+/// Sends a request whose body, if any, is encoded as protobuf.
 async fn ask(server: &Server, method: Method, path: &str, accept: &str, body: &Value) -> Response {
     let body = match body {
         Value::Null => Vec::new(),
@@ -72,7 +72,7 @@ async fn get(server: &Server, path: &str, accept: &str) -> Response {
 }
 
 #[tokio::test]
-async fn objects_lists_and_errors_match_their_json() {
+async fn protobuf_objects_lists_and_errors_match_their_json() {
     let server = start().await;
     let created = ask(&server, Method::POST, PODS, ALONE, &pod("a")).await;
     assert_eq!(created.0, StatusCode::CREATED);
@@ -124,7 +124,7 @@ fn only_metadata(object: &Value) -> Value {
 }
 
 #[tokio::test]
-async fn metadata_alone_is_given_of_objects_and_lists() {
+async fn partial_object_metadata_is_served_for_objects_and_lists() {
     let server = start().await;
     let created = server.post(MAPS, &map("a", "1")).await.expect("create");
     let found = get(&server, &format!("{MAPS}/a"), METADATA).await;
@@ -174,7 +174,7 @@ async fn custom_resources_are_json_and_their_metadata_protobuf() {
 }
 
 #[tokio::test]
-async fn other_versions_are_converted_first() {
+async fn other_versions_are_converted_before_protobuf_encoding() {
     let server = start().await;
     let event = |name: &str| {
         json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": name}, "message": "m".repeat(900),
@@ -202,7 +202,7 @@ async fn other_versions_are_converted_first() {
 }
 
 #[tokio::test]
-async fn large_lists_are_whole_and_compressed_for_who_asks() {
+async fn large_lists_are_complete_and_compressed_on_request() {
     let server = start().await;
     for n in 0..12 {
         let map = map(&format!("m{n:02}"), &format!("{n}: \"x\"\n").repeat(9000));
@@ -219,7 +219,7 @@ async fn large_lists_are_whole_and_compressed_for_who_asks() {
 }
 
 #[tokio::test]
-async fn bodies_are_understood_wherever_clients_send_them() {
+async fn protobuf_request_bodies_are_accepted_wherever_clients_send_them() {
     let server = start().await;
     for name in ["a", "b", "c"] {
         let created = ask(&server, Method::POST, PODS, ALONE, &pod(name)).await;
@@ -274,7 +274,7 @@ fn event_of(event: &[u8]) -> (String, Value) {
 }
 
 #[tokio::test]
-async fn watches_are_frames_around_objects() {
+async fn protobuf_watches_send_one_frame_per_event() {
     let server = start().await;
     server.post(MAPS, &map("a", "1")).await.expect("create");
     let query =

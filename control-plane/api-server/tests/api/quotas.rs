@@ -1,4 +1,4 @@
-//! Quotas hold, however many write at once and at however many servers: what they count changes with the objects.
+//! Tests that quotas hold under concurrent writes on several servers, and that usage changes together with the objects.
 
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ fn pod(name: &str) -> Value {
         "spec": {"containers": [{"name": "c", "image": "i", "resources": {"requests": {"cpu": "100m"}}}]}})
 }
 
-/// How many of these succeeded; all others must have been refused by the quota.
+/// Counts the successful responses, and asserts that the quota rejected all others.
 fn made(responses: Vec<Result<Value, Status>>) -> usize {
     let refused = responses
         .iter()
@@ -70,17 +70,17 @@ async fn fifty_at_once(masters: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fifty_creations_under_a_quota_of_ten_make_ten() {
+async fn only_ten_of_fifty_creates_succeed_under_a_quota_of_ten() {
     fifty_at_once(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn so_they_do_spread_over_three_servers() {
+async fn quota_holds_across_three_servers() {
     fifty_at_once(3).await;
 }
 
 #[tokio::test]
-async fn a_write_that_fails_has_used_nothing() {
+async fn a_failed_write_consumes_no_quota() {
     let servers = servers(1, json!({"pods": "2", "requests.cpu": "5"})).await;
     let (server, path) = (&servers[0], format!("{NAMESPACE}/pods"));
     server.post(&path, &pod("a")).await.expect("made");
@@ -99,7 +99,7 @@ async fn a_write_that_fails_has_used_nothing() {
 }
 
 #[tokio::test]
-async fn changes_of_services_and_claims_are_counted() {
+async fn changes_of_services_and_claims_count_against_the_quota() {
     let hard = json!({"services.nodeports": "1", "requests.storage": "3Gi", "secrets": "0"});
     let servers = servers(1, hard).await;
     let server = &servers[0];

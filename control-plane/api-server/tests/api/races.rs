@@ -47,7 +47,7 @@ async fn clients_that_create_on_update_at_once_all_succeed() {
     }
 }
 
-/// Returns the uid.
+/// Writes the Endpoints object numbered `index` and returns its UID.
 async fn write(server: &Server, verb: Verb, media_type: &'static str, index: usize) -> String {
     let name = format!("e{index}");
     let path = format!("{NAMESPACE}/endpoints/{name}?fieldManager=test");

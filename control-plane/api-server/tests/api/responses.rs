@@ -1,5 +1,5 @@
-//! What every response promises, whatever it is about: the same content in every form and size, a rejection that arrives, and
-//! no end for others when one request meets a fault.
+//! Tests the guarantees of every response: the same content in every format and size, errors that reach the client, and a panic in one
+//! request that affects no other.
 
 use flate2::read::GzDecoder;
 use serde_json::Value;
@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use super::server::{Server, start};
 use super::{MAPS, map};
 
-/// Its content comes without a length of pieces in HTTP/1.0.
+/// Gets `path` and returns the response's head and body. Uses HTTP/1.0, so that the body is not chunked.
 async fn content(server: &Server, path: &str, headers: &str) -> (String, Vec<u8>) {
     let request = format!("GET {path} HTTP/1.0\r\nhost: a\r\n{headers}\r\n");
     let (head, mut reader) = server.http(&request).await;
@@ -44,7 +44,7 @@ fn items(head: &str, content: &[u8]) -> (Value, Vec<Value>) {
 }
 
 #[tokio::test]
-async fn a_large_list_says_the_same_as_many_small_ones() {
+async fn a_large_list_has_the_same_items_as_many_small_pages() {
     let server = start().await;
     for n in 0..12 {
         let map = map(&format!("m{n:02}"), &format!("{n}: \"x\"\n").repeat(5000));
@@ -84,7 +84,7 @@ async fn a_large_list_says_the_same_as_many_small_ones() {
 }
 
 #[tokio::test]
-async fn a_client_that_sends_too_much_learns_it_and_may_go_on() {
+async fn an_oversized_request_gets_an_error_and_the_client_can_continue() {
     let server = start().await;
     let address = server.api.address().expect("listens");
     for length in ["content-length: 8388608", "transfer-encoding: chunked"] {
@@ -115,7 +115,7 @@ async fn a_client_that_sends_too_much_learns_it_and_may_go_on() {
 }
 
 #[tokio::test]
-async fn a_fault_ends_no_more_than_its_request() {
+async fn a_panic_fails_only_its_own_request() {
     let server = start().await;
     let (head, mut reader) = server.http("GET /faulty HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert!(head.starts_with("HTTP/1.1 500 "), "{head}");
@@ -132,7 +132,7 @@ async fn a_fault_ends_no_more_than_its_request() {
 }
 
 #[tokio::test]
-async fn what_can_only_be_created_has_no_table() {
+async fn create_only_kinds_cannot_be_served_as_a_table() {
     let server = start().await;
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
     let accept = "application/json;as=Table;g=meta.k8s.io;v=v1";
@@ -144,7 +144,7 @@ async fn what_can_only_be_created_has_no_table() {
 }
 
 #[tokio::test]
-async fn only_items_of_custom_resources_state_their_type() {
+async fn only_list_items_of_custom_resources_have_kind_and_api_version() {
     use super::custom::{GADGETS, define, gadget, gadgets};
 
     let server = start().await;

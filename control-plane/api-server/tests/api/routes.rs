@@ -15,7 +15,8 @@ fn root(kind: &Kind, version: &str) -> String {
     }
 }
 
-/// Paths that a right in the namespace `mm`, or one to an object of this name somewhere, must not make useful.
+/// Returns wrongly scoped paths of a kind. They must not become usable through a permission in the namespace `mm`, or for an object named
+/// `mm`.
 fn wrong_paths(kind: &Kind, root: &str) -> Vec<String> {
     let plural = &kind.plural;
     let object = if kind.namespaced {

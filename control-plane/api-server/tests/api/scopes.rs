@@ -31,7 +31,7 @@ proptest! {
     })]
 
     #[test]
-    fn secrets_are_shown_as_they_are(steps in prop::collection::vec(any::<Step>(), 1..60)) {
+    fn lists_and_watches_of_secrets_match_the_model(steps in prop::collection::vec(any::<Step>(), 1..60)) {
         let subject = Subject {
             plural: "secrets",
             field: "type",
@@ -41,9 +41,9 @@ proptest! {
         check(subject, &steps);
     }
 
-    /// Watches of pods are sorted by node.
+    /// Pods are tested separately, because their watches are indexed by node.
     #[test]
-    fn pods_are_shown_as_they_are(steps in prop::collection::vec(any::<Step>(), 1..60)) {
+    fn lists_and_watches_of_pods_match_the_model(steps in prop::collection::vec(any::<Step>(), 1..60)) {
         let subject = Subject {
             plural: "pods",
             field: "spec.nodeName",

@@ -1,4 +1,4 @@
-//! An API server over a store in memory, and how the tests ask it.
+//! A test API server over an in-memory store, with helpers that send requests to it.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -64,7 +64,7 @@ pub async fn start() -> Server {
 /// Makes admission plugins over a server's caches.
 type Plugins = fn(Arc<dyn ObjectReader>) -> Vec<Arc<dyn Admission>>;
 
-/// One of several servers over a store.
+/// Starts a server over `store`, which several servers may share.
 pub async fn start_over(store: MemoryStore, admission: Plugins) -> Server {
     let config = Config {
         listen: Some(SocketAddr::from(([127, 0, 0, 1], 0))),
@@ -152,7 +152,7 @@ impl Server {
         self.raw(Verb::Delete, path, "application/json", body).await
     }
 
-    /// One HTTP/1.1 request; the stream stands behind the response's head.
+    /// Sends one HTTP/1.1 request. Returns the response's head, and the stream positioned at the body.
     pub async fn http(&self, request: &str) -> (String, BufReader<TcpStream>) {
         let mut stream = TcpStream::connect(self.api.address().expect("listens"))
             .await

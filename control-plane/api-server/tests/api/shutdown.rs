@@ -1,4 +1,4 @@
-//! A server that stops completes the requests that it has taken.
+//! Tests that a server that is shutting down completes the requests that it has accepted.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

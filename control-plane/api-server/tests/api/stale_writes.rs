@@ -7,7 +7,7 @@ use crate::cluster::APPLY;
 use crate::server::start;
 
 #[tokio::test]
-async fn a_copy_with_a_uid_does_not_bring_a_deleted_object_back() {
+async fn an_update_with_a_uid_does_not_recreate_a_deleted_object() {
     let server = start().await;
     let bindings = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings";
     let path = format!("{bindings}/guest?fieldManager=test");

@@ -1,4 +1,4 @@
-//! What is stored survives the readers and writers that look at a part of it.
+//! Tests that stored data survives readers and writers that handle only a part of an object.
 
 use api_client::{Client, Informers, ObjectKey, User, Verb};
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -9,7 +9,7 @@ use super::server::start;
 use super::{MAPS, map, pod};
 
 #[tokio::test]
-async fn a_binding_and_an_eviction_keep_the_owners() {
+async fn a_binding_and_an_eviction_keep_managed_fields() {
     const PODS: &str = "/api/v1/namespaces/default/pods";
     let server = start().await;
     let created = server.post(PODS, &pod("p")).await.expect("create");
@@ -38,7 +38,7 @@ async fn a_binding_and_an_eviction_keep_the_owners() {
 }
 
 #[tokio::test]
-async fn an_informer_holds_no_owners_and_an_update_from_it_loses_none() {
+async fn informers_drop_managed_fields_and_updates_from_them_keep_the_stored_ones() {
     let server = start().await;
     for name in ["wanted", "other"] {
         server
@@ -66,7 +66,7 @@ async fn an_informer_holds_no_owners_and_an_update_from_it_loses_none() {
 }
 
 #[tokio::test]
-async fn a_key_that_the_json_library_reserves_is_data() {
+async fn a_key_reserved_by_serde_json_is_stored_as_plain_data() {
     const REVISIONS: &str = "/apis/apps/v1/namespaces/default/controllerrevisions";
     const KEY: &str = "$serde_json::private::RawValue";
     let server = start().await;
@@ -103,7 +103,7 @@ async fn a_key_that_the_json_library_reserves_is_data() {
 }
 
 #[tokio::test]
-async fn a_change_of_status_keeps_the_template() {
+async fn a_status_update_keeps_the_pod_template() {
     let server = start().await;
     let labels = json!({"app": "a"});
     let template = json!({"metadata": {"labels": labels}, "spec": pod("p")["spec"]});

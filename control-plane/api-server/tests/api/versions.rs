@@ -1,6 +1,5 @@
-//! One custom resource in three versions that rename its fields, held against a plain model that knows no versions: values,
-//! conflicts and pruning do not depend on the version in which a manager writes, and a write that changes nothing still moves
-//! the object to the storage version.
+//! Tests one custom resource in three versions that rename its fields, against a plain model without versions. Values, conflicts and
+//! pruning do not depend on the version in which a manager writes, and a no-op write still moves the object to the storage version.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,12 +20,12 @@ const NAMES: [[&str; 4]; 3] = [
     ["server", "amount", "port", "anchor"],
     ["size", "host", "port", "anchor"],
 ];
-/// The field that no step touches.
+/// The index of the field that no test step changes.
 const ANCHOR: usize = 3;
 const SEEDS: u64 = 6;
 const STEPS: usize = 30;
 
-/// Values by the number of their field.
+/// The values of the fields, by field index.
 type Fields = BTreeMap<usize, u8>;
 
 fn api_version(version: usize) -> String {
@@ -118,7 +117,7 @@ async fn apply(server: &Server, path: &str, query: &str, config: &Value) -> Resu
         .await
 }
 
-/// What the store holds, and since when.
+/// Returns the object as the store holds it, and its modification revision.
 async fn stored(store: &MemoryStore, name: &str) -> (Value, u64) {
     let key = format!("/registry/example.com/links/default/{name}");
     let (entry, _) = store.get(key.as_bytes()).await.expect("read");
@@ -134,7 +133,7 @@ struct Model {
 }
 
 impl Model {
-    /// Whether the apply is taken.
+    /// Applies `config` to the model, and returns whether the apply is accepted.
     fn apply(&mut self, manager: &'static str, config: &Fields, force: bool) -> bool {
         let changes = |field: &&usize| self.values.get(field) != config.get(field);
         let changed: BTreeSet<usize> = config.keys().filter(changes).copied().collect();
@@ -170,7 +169,7 @@ impl Model {
     }
 }
 
-/// One write in any version; whether it was taken.
+/// Performs one random write in a random version, and returns whether it was accepted.
 async fn write(server: &Server, name: &str, model: &mut Model, rng: &mut StdRng) -> bool {
     let version = rng.random_range(0..3);
     let path = format!("{}/{name}", collection(version));
@@ -210,7 +209,7 @@ async fn write(server: &Server, name: &str, model: &mut Model, rng: &mut StdRng)
 }
 
 #[tokio::test]
-async fn no_version_changes_what_a_write_means_and_every_write_stores_in_the_storage_version() {
+async fn writes_mean_the_same_in_every_version_and_use_the_storage_version() {
     let (server, webhook) = (start().await, converter().await);
     let other = start_over(server.store.clone(), |_| Vec::new()).await;
     define_links(&server, &webhook).await;
@@ -246,7 +245,7 @@ async fn no_version_changes_what_a_write_means_and_every_write_stores_in_the_sto
 }
 
 #[tokio::test]
-async fn objects_are_converted_also_when_stored_versions_was_cut_too_early() {
+async fn objects_are_converted_even_if_stored_versions_was_trimmed_too_early() {
     let (server, webhook) = (start().await, converter().await);
     define_links(&server, &webhook).await;
     let fields = Fields::from([(0, 7)]);
@@ -276,7 +275,7 @@ async fn an_update_in_the_storage_version_needs_no_webhook() {
 }
 
 #[tokio::test]
-async fn built_in_kinds_count_owners_across_versions() {
+async fn built_in_kinds_track_field_owners_across_versions() {
     let server = start().await;
     let path =
         |v: &str| format!("/apis/autoscaling/{v}/namespaces/default/horizontalpodautoscalers/a");

@@ -1,4 +1,4 @@
-//! What webhooks are sent, and how the server lives with those that are slow.
+//! Tests what admission webhooks are sent, and how the server handles slow webhooks.
 
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ async fn a_webhook_sees_the_version_that_it_asked_for() {
 }
 
 #[tokio::test]
-async fn subresources_are_shown_as_what_their_bodies_are() {
+async fn a_webhook_sees_a_subresource_as_the_kind_of_its_body() {
     let (cluster, server) = (
         Cluster::start().await,
         HookServer::start(|_| allowed()).await,
@@ -110,7 +110,7 @@ async fn subresources_are_shown_as_what_their_bodies_are() {
 }
 
 #[tokio::test]
-async fn a_scale_can_be_changed() {
+async fn a_mutating_webhook_can_change_a_scale() {
     let cluster = Cluster::start().await;
     let most = json!([{"op": "replace", "path": "/spec/replicas", "value": 3}]);
     let server = HookServer::start(move |_| patched(&most)).await;
@@ -133,7 +133,7 @@ async fn a_scale_can_be_changed() {
 }
 
 #[tokio::test]
-async fn dry_runs_are_refused_where_they_would_have_effects() {
+async fn a_webhook_is_told_that_a_request_is_a_dry_run() {
     let (cluster, server) = (
         Cluster::start().await,
         HookServer::start(|_| allowed()).await,
@@ -152,9 +152,9 @@ async fn dry_runs_are_refused_where_they_would_have_effects() {
     assert_eq!(asked["userInfo"]["username"], "admin");
 }
 
-/// Writes that a hanging webhook holds must not take the seats of others.
+/// Writes that are blocked by a hanging webhook must not hold the flow control seats that other writes need.
 #[tokio::test]
-async fn writes_go_on_beside_a_webhook_that_hangs() {
+async fn other_writes_proceed_while_a_webhook_hangs() {
     const HANGING: usize = 300;
     let cluster = Arc::new(Cluster::start().await);
     let user = "writer";
@@ -190,7 +190,7 @@ async fn writes_go_on_beside_a_webhook_that_hangs() {
 }
 
 #[tokio::test]
-async fn a_webhook_is_called_where_its_conditions_hold() {
+async fn a_webhook_is_called_only_if_its_match_conditions_hold() {
     let (cluster, server) = (
         Cluster::start().await,
         HookServer::start(|_| denied("asked")).await,
@@ -226,7 +226,7 @@ async fn a_webhook_is_called_where_its_conditions_hold() {
 }
 
 #[tokio::test]
-async fn custom_resources_are_shown_and_changed_like_others() {
+async fn webhooks_see_and_mutate_custom_resources_like_built_in_ones() {
     let cluster = Cluster::start().await;
     let operations = json!([
         {"op": "add", "path": "/spec/added", "value": "yes"},
@@ -273,7 +273,7 @@ async fn custom_resources_are_shown_and_changed_like_others() {
 }
 
 #[tokio::test]
-async fn warnings_reach_the_user_and_annotations_the_audit_log() {
+async fn webhook_warnings_reach_the_user_and_annotations_reach_the_audit_log() {
     let cluster = Cluster::start().await;
     let response = |request: &Value| {
         let allowed = request["name"] == "a";
@@ -298,7 +298,7 @@ async fn warnings_reach_the_user_and_annotations_the_audit_log() {
 }
 
 #[tokio::test]
-async fn a_short_timeout_does_not_get_past_a_webhook_whose_failures_are_ignored() {
+async fn a_short_request_timeout_cannot_bypass_a_webhook_with_failure_policy_ignore() {
     let cluster = Cluster::start().await;
     let silent = HookServer::start(|_| Value::Null).await;
     let mut webhook = silent.webhook("slow.example.com", &["/pods"]);

@@ -1,10 +1,10 @@
-//! What webhooks make of objects.
+//! Tests how mutating webhooks change objects.
 
 use fake_servers::patched;
 
 use super::*;
 
-/// Adds a key to ConfigMaps that have another one.
+/// Starts a webhook that adds `key` to ConfigMaps that have the key `where_there_is`.
 async fn adds(key: &'static str, where_there_is: &'static str) -> HookServer {
     let response = move |request: &Value| {
         if request["object"]["data"][where_there_is].is_null() {
@@ -18,7 +18,7 @@ async fn adds(key: &'static str, where_there_is: &'static str) -> HookServer {
 }
 
 #[tokio::test]
-async fn each_webhook_sees_what_the_one_before_it_did() {
+async fn each_webhook_sees_the_changes_of_the_previous_one() {
     let cluster = Cluster::start().await;
     let (first, second) = (adds("one", "start").await, adds("two", "one").await);
     let webhooks = vec![
@@ -35,7 +35,7 @@ async fn each_webhook_sees_what_the_one_before_it_did() {
 }
 
 #[tokio::test]
-async fn what_a_webhook_adds_is_decoded_like_a_clients_object() {
+async fn fields_added_by_a_webhook_are_decoded_and_defaulted_like_client_input() {
     let cluster = Cluster::start().await;
     let response = |_: &Value| {
         let container = json!({"name": "added", "image": "i", "unknown": 1, "resources": {"limits": {"cpu": 0.5}}});
@@ -56,7 +56,7 @@ async fn what_a_webhook_adds_is_decoded_like_a_clients_object() {
 }
 
 #[tokio::test]
-async fn a_webhook_is_asked_again_where_it_wants_to_be() {
+async fn a_webhook_is_reinvoked_if_its_reinvocation_policy_asks_for_it() {
     for (policy, expect) in [("Never", 1), ("IfNeeded", 2)] {
         let cluster = Cluster::start().await;
         let (first, second) = (adds("one", "two").await, adds("two", "start").await);
@@ -106,7 +106,7 @@ async fn a_webhook_cannot_move_or_break_an_object() {
 }
 
 #[tokio::test]
-async fn a_renamed_object_is_refused() {
+async fn an_object_renamed_by_a_webhook_is_rejected() {
     let cluster = Cluster::start().await;
     cluster.post(MAPS, &map("a", json!({"k": "v"}))).await;
     let rename = json!([{"op": "replace", "path": "/metadata/name", "value": "b"}]);
@@ -121,7 +121,7 @@ async fn a_renamed_object_is_refused() {
 }
 
 #[tokio::test]
-async fn who_requests_a_certificate_is_not_for_webhooks_to_say() {
+async fn a_webhook_cannot_change_the_requester_of_a_certificate() {
     let cluster = Cluster::start().await;
     let masters = json!([{"op": "add", "path": "/spec/username", "value": "root"}]);
     let server = HookServer::start(move |_| patched(&masters)).await;

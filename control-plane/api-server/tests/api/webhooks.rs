@@ -1,4 +1,4 @@
-//! Webhooks as users meet them: a whole API server, real HTTPS servers, and what upstream's conformance tests check.
+//! Tests admission webhooks as users see them: a whole API server, real HTTPS servers, and the checks of upstream's conformance tests.
 
 mod webhook_calls;
 mod webhook_changes;
@@ -18,7 +18,7 @@ fn map(name: &str, data: Value) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data})
 }
 
-/// Configures webhooks, `validating` or `mutating`.
+/// Creates a webhook configuration. `kind` is `validating` or `mutating`.
 async fn configure(cluster: &Cluster, kind: &str, name: &str, webhooks: Vec<Value>) -> Value {
     let path = format!("{CONFIGURATIONS}/{kind}webhookconfigurations");
     let configuration = json!({"metadata": {"name": name}, "webhooks": webhooks});
@@ -35,7 +35,7 @@ async fn create(cluster: &Cluster, path: &str, object: &Value) -> Outcome {
     cluster.ask(Verb::Post, path, JSON, object).await
 }
 
-/// Refuses ConfigMaps with certain data, as the webhook of upstream's tests does.
+/// Starts a webhook that rejects ConfigMaps with certain data, as the webhook of upstream's tests does.
 async fn strict_about_maps() -> HookServer {
     let response = |request: &Value| {
         let object = match &request["object"] {
@@ -52,7 +52,7 @@ async fn strict_about_maps() -> HookServer {
 }
 
 #[tokio::test]
-async fn a_webhook_denies_what_it_does_not_like() {
+async fn a_validating_webhook_can_deny_a_write() {
     let (cluster, server) = (Cluster::start().await, strict_about_maps().await);
     let mut webhook = server.webhook("deny.example.com", &["/configmaps"]);
     let exempted = json!({"key": "skip", "operator": "NotIn", "values": ["yes"]});
@@ -81,7 +81,7 @@ async fn a_webhook_denies_what_it_does_not_like() {
 }
 
 #[tokio::test]
-async fn deletes_can_be_denied_until_the_object_is_right() {
+async fn a_webhook_can_deny_deletes_until_the_object_is_fixed() {
     let (cluster, server) = (Cluster::start().await, strict_about_maps().await);
     cluster
         .post(MAPS, &map("a", json!({"k": "disallow"})))
@@ -105,7 +105,7 @@ async fn deletes_can_be_denied_until_the_object_is_right() {
 }
 
 #[tokio::test]
-async fn streams_can_be_denied() {
+async fn a_webhook_can_deny_attaching_to_a_pod() {
     let response = |_: &Value| denied("attaching to pod 'p' is not allowed");
     let (cluster, server) = (Cluster::start().await, HookServer::start(response).await);
     cluster.post(PODS, &pod("p")).await;
@@ -126,7 +126,7 @@ async fn streams_can_be_denied() {
 }
 
 #[tokio::test]
-async fn a_webhook_that_cannot_be_reached_fails_as_its_policy_says() {
+async fn an_unreachable_webhook_is_handled_by_its_failure_policy() {
     let (cluster, server) = (
         Cluster::start().await,
         HookServer::start(|_| allowed()).await,
@@ -155,7 +155,7 @@ async fn a_webhook_that_cannot_be_reached_fails_as_its_policy_says() {
 }
 
 #[tokio::test]
-async fn timeouts_are_kept() {
+async fn webhook_timeouts_are_enforced() {
     let (cluster, server) = (
         Cluster::start().await,
         HookServer::start(|_| Value::Null).await,
@@ -178,7 +178,7 @@ async fn timeouts_are_kept() {
 }
 
 #[tokio::test]
-async fn configurations_are_never_shown_to_webhooks() {
+async fn webhook_configurations_are_never_sent_to_webhooks() {
     let (cluster, server) = (
         Cluster::start().await,
         HookServer::start(|_| denied("no")).await,
@@ -199,7 +199,7 @@ async fn configurations_are_never_shown_to_webhooks() {
 }
 
 #[tokio::test]
-async fn crds_can_be_denied() {
+async fn a_webhook_can_deny_crds() {
     let (cluster, server) = (
         Cluster::start().await,
         HookServer::start(|_| denied("the crd contains unwanted label")).await,
@@ -223,7 +223,7 @@ async fn crds_can_be_denied() {
 }
 
 #[tokio::test]
-async fn changed_configurations_count_at_once() {
+async fn changed_webhook_configurations_take_effect_at_once() {
     let (cluster, server) = (Cluster::start().await, strict_about_maps().await);
     let unwanted = |name: &str| map(name, json!({"k": "disallow"}));
     for number in 0..3 {
@@ -263,7 +263,7 @@ async fn changed_configurations_count_at_once() {
 }
 
 #[tokio::test]
-async fn nothing_locks_the_control_plane_out() {
+async fn a_deny_all_webhook_blocks_neither_startup_nor_its_own_deletion() {
     let store = MemoryStore::default();
     let cluster = Cluster::start_over(store.clone()).await;
     let server = HookServer::start(|_| denied("no")).await;

@@ -12,11 +12,11 @@ use super::oidc::{JwtAuthenticator, JwtSpec, signing_algorithms};
 use crate::RequestInfo;
 
 const ISSUERS_LIMIT: usize = 64;
-/// A machine that joins reads the cluster's CA here, before it can safely send its token.
+/// The path at which a joining machine reads the cluster's CA, before it can safely send its token.
 const CLUSTER_INFO: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
-/// A machine proves here that it knows a pre-shared token.
+/// The path at which a machine proves that it knows a pre-shared token.
 const TOKEN_EXCHANGE: &str = "/xebec/pre-shared-token/exchange";
-/// Load balancers have no credentials.
+/// The health endpoints, which allow anonymous requests because load balancers have no credentials.
 const PROBES: [&str; 3] = ["/healthz", "/livez", "/readyz"];
 
 #[derive(Default, Deserialize)]
@@ -53,7 +53,7 @@ pub struct AuthenticationConfiguration {
 }
 
 impl AuthenticationConfiguration {
-    /// From a file's text. Issuers that `previous` has too keep their keys.
+    /// Parses the text of a configuration file. Issuers that are also in `previous` keep their fetched keys.
     pub fn parse(
         text: &str,
         flags: &AuthenticationFlags,
@@ -100,7 +100,8 @@ impl AuthenticationConfiguration {
         Ok(configuration)
     }
 
-    /// Without a file. `jwt` is what the `--oidc-…` flags say, in the form of an item of a file's `jwt`.
+    /// Builds the configuration from flags, when there is no file. `jwt` holds the `--oidc-…` flags in the form of one item of a file's
+    /// `jwt` list.
     pub fn of_flags(
         flags: &AuthenticationFlags,
         jwt: Option<Value>,

@@ -1,5 +1,5 @@
-//! Acting as someone else: the `Impersonate-*` headers (`kubectl --as`), each part allowed by the verb `impersonate` or one
-//! that allows less.
+//! Impersonation: the `Impersonate-*` headers (`kubectl --as`). Each part of the identity must be allowed by the verb `impersonate` or by a
+//! constrained variant of it.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/filters/impersonation`.
 
@@ -17,7 +17,8 @@ use crate::tokens::service_account_groups;
 
 const GROUP: &str = "authentication.k8s.io";
 
-/// The user that `user` asks to be for a request, if it asks and may; `None` if it does not ask.
+/// Returns the user that `user` impersonates in this request, if that is allowed. Returns `None` if the request does not ask for
+/// impersonation.
 pub(super) async fn impersonated(
     authorization: &Authorization,
     user: &UserInfo,
@@ -48,7 +49,7 @@ pub(super) async fn impersonated(
     Ok(Some(with_fixed_groups(wanted)))
 }
 
-/// Adds the groups that go with a name.
+/// Adds the groups that the user's name implies: those of a service account, and `system:authenticated` or `system:unauthenticated`.
 fn with_fixed_groups(mut wanted: UserInfo) -> UserInfo {
     let account = service_account(&wanted.name).map(|(namespace, _)| namespace);
     if let Some(namespace) = account.filter(|_| wanted.groups.is_empty()) {
@@ -62,7 +63,7 @@ fn with_fixed_groups(mut wanted: UserInfo) -> UserInfo {
     wanted
 }
 
-/// Whom the headers name.
+/// Parses the user that the `Impersonate-*` headers name.
 fn wanted_user(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
     let all = |name: &str| -> Vec<String> {
         let values = headers.get_all(name).iter();
@@ -94,7 +95,7 @@ fn service_account(user: &str) -> Option<(&str, &str)> {
     })
 }
 
-/// How the permission for a name is checked.
+/// The verb and API group with which the permission to impersonate a name is checked.
 #[derive(Clone, Copy)]
 struct Names<'a> {
     verb: &'a str,
@@ -115,7 +116,7 @@ impl<'a> Names<'a> {
     }
 }
 
-/// All that must be allowed.
+/// Returns every access query that must be allowed to impersonate `wanted`.
 fn questions<'a>(wanted: &'a UserInfo, names: Names<'a>) -> Vec<AccessQuery<'a>> {
     let mut questions = vec![match service_account(&wanted.name) {
         Some((namespace, name)) => AccessQuery {

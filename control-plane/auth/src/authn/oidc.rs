@@ -22,7 +22,7 @@ use jws::Jws;
 pub use jws::signing_algorithms;
 use keys::{IssuerKeys, KeySource};
 
-/// An issuer's clock may be ahead by this much.
+/// The leeway for a token's `nbf` claim, because an issuer's clock may be ahead.
 const NOT_BEFORE_LEEWAY_SECONDS: f64 = 60.0;
 const DISTRIBUTED_CLAIM_TTL: Duration = Duration::from_secs(10);
 
@@ -58,7 +58,7 @@ pub enum OidcError {
     Distributed(#[from] CallError),
 }
 
-/// An item of `jwt`, as it is written.
+/// One item of the configuration's `jwt` list, as written in the file.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct JwtSpec {
@@ -150,7 +150,7 @@ impl JwtAuthenticator {
         })
     }
 
-    /// The claims of a token that is valid.
+    /// Verifies a token and returns its claims.
     async fn verify(&self, token: Jws<'_>, now: Timestamp) -> Result<Value, OidcError> {
         if !self.algorithms.contains(&token.header.alg) {
             return Err(OidcError::Algorithm(self.algorithms.clone()));
@@ -184,7 +184,7 @@ impl JwtAuthenticator {
         Ok(claims)
     }
 
-    /// Fetches the groups of a token that only says where they are (OpenID Connect Core, 5.6.2).
+    /// Resolves a distributed groups claim, which only says where the groups can be fetched (OpenID Connect Core, 5.6.2).
     async fn expand_groups(
         &self,
         claims: &mut Value,
@@ -235,7 +235,7 @@ fn issuer_of<'a>(
     Some((all.iter().find(|one| one.keys.issuer() == url)?, token))
 }
 
-/// The user of a token; none if it is no JWT of one of these issuers.
+/// Returns the user of a token, or `None` if it is not a JWT of one of the issuers in `all`.
 pub(super) async fn authenticate(
     all: &[JwtAuthenticator],
     token: &str,

@@ -13,7 +13,7 @@ use super::{AuthenticationConfiguration, TokenFile, TokenWebhook};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Cheap to clone. The default has anonymous requests and no further authenticator.
+/// The authenticators that an operator has configured. The default allows anonymous requests and adds no authenticator. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct AuthenticationOptions {
     pub configuration: Reloadable<AuthenticationConfiguration>,

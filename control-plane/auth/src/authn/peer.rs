@@ -1,6 +1,7 @@
-//! Users by certificate: the client's own, or whom a front proxy names in headers.
+//! Authentication by certificate: the client's own identity, or the user that a front proxy names in headers.
 //!
-//! Upstream: `staging/src/k8s.io/apiserver/pkg/authentication/request/x509`, `staging/src/k8s.io/apiserver/pkg/authentication/request/headerrequest`.
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/authentication/request/x509`,
+//! `staging/src/k8s.io/apiserver/pkg/authentication/request/headerrequest`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use super::{AUTHENTICATED, add_group};
 use crate::identity::{PeerCertificates, UserInfo};
 use crate::request_info::decode;
 
-/// Chains whose verification is remembered.
+/// The maximum number of certificate chains whose verification is cached.
 const CACHE_LIMIT: usize = 4096;
 
 #[rustfmt::skip]
@@ -28,13 +29,13 @@ static EXPIRATION: HistogramVec<0> = Component::ApiServer.histogram(
     &[0.0, 1800.0, 3600.0, 7200.0, 21600.0, 43200.0, 86400.0, 172_800.0, 345_600.0, 604_800.0, 2_592e3, 7_776e3, 15_552e3, 31_104e3],
 );
 
-/// Verifies chains once, as long as they do not expire.
+/// Verifies certificate chains and caches each result until the chain expires.
 pub(super) struct VerifiedPeers {
     trust: ClientTrust,
     cache: RwLock<VerifiedChains>,
 }
 
-/// Chains that were verified while the same CAs were trusted.
+/// The certificate chains that were verified against one set of trusted CAs.
 #[derive(Default)]
 struct VerifiedChains {
     generation: u64,
@@ -95,7 +96,7 @@ impl VerifiedPeers {
     }
 }
 
-/// CN is the user, O are its groups.
+/// Returns the user of a client certificate: the common name (CN) is the user name, and the organizations (O) are the groups.
 pub(super) fn certificate_user(certificate: &ClientCertificate) -> UserInfo {
     let mut user = UserInfo {
         name: certificate.common_name.clone(),
@@ -111,7 +112,7 @@ pub(super) fn certificate_user(certificate: &ClientCertificate) -> UserInfo {
     user
 }
 
-/// Whom a front proxy speaks for: `X-Remote-User`, `-Uid`, `-Group` and `-Extra-KEY`.
+/// Returns the user that a front proxy names in the headers `X-Remote-User`, `-Uid`, `-Group` and `-Extra-KEY`.
 pub(super) fn forwarded_user(headers: &HeaderMap) -> Option<UserInfo> {
     let all = |name: &str| -> Vec<String> { headers.get_all(name).iter().map(text).collect() };
     let name = all("x-remote-user")
@@ -128,12 +129,12 @@ pub(super) fn forwarded_user(headers: &HeaderMap) -> Option<UserInfo> {
     Some(user)
 }
 
-/// What a header says of a user. One that cannot be read is still somebody's.
+/// Decodes an identity header as lossy UTF-8, so that a header with invalid bytes still names a user rather than being ignored.
 pub(super) fn text(value: &HeaderValue) -> String {
     String::from_utf8_lossy(value.as_bytes()).into_owned()
 }
 
-/// The headers `PREFIXkey: value`; keys are lower-case and percent-decoded.
+/// Collects a user's extras from the headers `PREFIXkey: value`. Keys are lowercased and percent-decoded.
 pub(super) fn extra(headers: &HeaderMap, prefix: &str) -> BTreeMap<String, Vec<String>> {
     let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (name, value) in headers {

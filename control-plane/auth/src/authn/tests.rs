@@ -1,4 +1,4 @@
-//! Requests with every sort of credentials.
+//! Tests authentication with every type of credentials.
 
 use api_client::fake::Objects;
 use http::{HeaderName, HeaderValue};
@@ -93,7 +93,7 @@ impl Cluster {
 }
 
 #[tokio::test]
-async fn users_are_known_by_their_credentials() {
+async fn users_are_identified_by_their_credentials() {
     let cluster = cluster();
     let admin = cluster.pki.admin().expect("pair");
     let proxy = cluster.pki.front_proxy_client().expect("pair");

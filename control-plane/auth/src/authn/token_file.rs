@@ -14,7 +14,7 @@ use crate::UserInfo;
 pub struct TokenFile(HashMap<Vec<u8>, UserInfo>);
 
 impl TokenFile {
-    /// No error quotes a token.
+    /// Parses a token file. Error messages never include a token.
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
         let mut users = HashMap::new();
         let lines = (1..).zip(text.lines().map(str::trim));

@@ -1,4 +1,4 @@
-//! The webhook that is asked, by a TokenReview, about bearer tokens that no other authenticator accepts.
+//! The authentication webhook, which receives a TokenReview for bearer tokens that no other authenticator accepts.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/plugin/pkg/authenticator/token/webhook`.
 
@@ -38,7 +38,7 @@ pub struct TokenWebhook {
 }
 
 impl TokenWebhook {
-    /// `version` is `v1` or `v1beta1`.
+    /// Creates the authenticator. `version` is the TokenReview version, `v1` or `v1beta1`.
     pub fn new(webhook: Webhook, version: &str, cache_ttl: Duration) -> Self {
         Self {
             webhook,

@@ -1,5 +1,4 @@
-//! Bearer tokens of browsers: those cannot set `Authorization` on a WebSocket and send the token as one of the protocols
-//! that they offer.
+//! Bearer tokens of browsers, which cannot set `Authorization` on a WebSocket and instead send the token as one of the offered protocols.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/authentication/request/websocket`.
 
@@ -15,10 +14,11 @@ fn protocols(value: &HeaderValue) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim)
 }
 
-/// The token among the offered protocols of a WebSocket.
+/// Returns the bearer token among a WebSocket's offered protocols.
 ///
 /// # Errors
-/// Where there are several, or it cannot be read, or nothing else is offered that the server could choose.
+///
+/// Fails if there are several tokens, the token cannot be decoded, or no other protocol is offered for the server to choose.
 pub(super) fn protocol_token(headers: &HeaderMap) -> Result<Option<String>, &'static str> {
     let upgrade = headers.get(UPGRADE).and_then(|v| v.to_str().ok());
     if !upgrade.is_some_and(|protocol| protocol.eq_ignore_ascii_case("websocket")) {
@@ -45,7 +45,7 @@ pub(super) fn protocol_token(headers: &HeaderMap) -> Result<Option<String>, &'st
     }
 }
 
-/// The offered protocols as others may see them; none if there was only a token.
+/// Returns the offered WebSocket protocols without the bearer token, or `None` if the token was the only one.
 pub fn without_token(value: &HeaderValue) -> Option<HeaderValue> {
     let Ok(text) = value.to_str() else {
         return None;
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_one_of_the_protocols() {
+    fn a_bearer_token_is_read_from_the_websocket_protocols() {
         let token = "base64url.bearer.authorization.k8s.io.YWJj";
         let both = format!("v5.channel.k8s.io, {token}");
         let check = |offered: &[&str], expect: Result<Option<&str>, &str>| {
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn others_see_the_protocols_without_the_token() {
+    fn the_token_is_stripped_from_the_websocket_protocols() {
         let token = "base64url.bearer.authorization.k8s.io.YWJj";
         for (offered, expect) in [
             ("a, b".to_owned(), Some("a, b")),

@@ -32,7 +32,7 @@ struct AuthorizerSpec {
 pub(super) enum Mode {
     Node,
     Rbac,
-    /// Only test clusters have it.
+    /// Allows every request. Available only in test clusters.
     AlwaysAllow,
     Webhook(Box<WebhookAuthorizer>),
 }
@@ -90,7 +90,7 @@ impl AuthorizationConfiguration {
         Self::new("authorizers", modes)
     }
 
-    /// From `--authorization-mode`, and the webhook that the flags name.
+    /// Builds the configuration from `--authorization-mode` and the webhook that the flags name.
     pub fn of_flags(
         names: &[String],
         webhook: Option<WebhookAuthorizer>,
@@ -98,7 +98,7 @@ impl AuthorizationConfiguration {
         Self::new(MODE_FLAG, Self::modes(names, webhook, Mode::new)?)
     }
 
-    /// The same for an API server that a test runs alone: it needs neither Node nor RBAC, and may allow everything.
+    /// Like `of_flags`, for a standalone API server in a test, which needs neither Node nor RBAC and may allow everything.
     pub fn of_test_flags(
         names: &[String],
         webhook: Option<WebhookAuthorizer>,

@@ -1,8 +1,7 @@
-//! The node authorizer: a node reads what the pods bound to it refer to, and writes what is its own.
+//! The node authorizer: a node may read the objects that its pods refer to, and write its own objects.
 //!
-//! Relations are computed from the watch caches when asked. What a node may do to every object of a kind alike stands in
-//! the role `system:node`; the finer half of the rules (which object a node may change) is the NodeRestriction admission
-//! plugin's.
+//! Relations are computed from the watch caches on demand. Permissions that apply to all objects of a kind are in the role `system:node`.
+//! The finer rules (which object a node may change) belong to the NodeRestriction admission plugin.
 //!
 //! Upstream: `plugin/pkg/auth/authorizer/node`.
 
@@ -21,14 +20,14 @@ const USER_PREFIX: &str = "system:node:";
 const GROUP: &str = "system:nodes";
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 
-/// By what a node may see an object: itself, or one of its pods, needs it.
+/// The relation that lets a node read an object: the node itself or one of its pods needs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Relation {
-    /// A pod on the node names it.
+    /// A pod on the node refers to the object.
     Named(Referent),
-    /// The volume of a claim that a pod names.
+    /// The object is the volume of a claim that a pod on the node refers to.
     Volume,
-    /// It names the node in its spec: group and plural.
+    /// The object names the node in its spec. Holds the object's group and plural.
     OnNode(&'static str, &'static str),
 }
 
@@ -129,8 +128,8 @@ impl NodeAuthorizer {
         self.related(node, query, relation)
     }
 
-    /// A kubelet only gets claims. Nodes may also watch single ones, so that they need not ask again and again whether one is
-    /// bound or has grown.
+    /// Authorizes access to a PersistentVolumeClaim. Upstream's kubelet only gets claims. Nodes here may also watch a single claim, so that
+    /// they need not poll to learn that it is bound or resized.
     fn claim(&self, node: &str, query: &AccessQuery<'_>) -> Decision {
         let is_single = !query.name.is_empty() && query.subresource.is_empty();
         if is_single && matches!(query.verb, "list" | "watch") {
@@ -246,7 +245,7 @@ impl NodeAuthorizer {
         })
     }
 
-    /// A secret that a volume of one of the node's pods names.
+    /// Returns whether a PersistentVolume of one of the node's pods refers to this Secret.
     fn some_volume(&self, node: &str, namespace: &str, name: &str) -> bool {
         let volumes = self.reader.list_naming("", "persistentvolumes", None, name);
         volumes

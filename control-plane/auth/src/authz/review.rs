@@ -1,4 +1,4 @@
-//! A query as a SubjectAccessReview, for webhooks and their match conditions.
+//! Converts an access query to a SubjectAccessReview, for webhooks and their match conditions.
 
 use api_machinery::{FieldSelector, LabelSelector, Operator};
 use serde_json::{Value, json};
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::AccessQuery;
 use crate::UserInfo;
 
-/// As match conditions see it: with its empty fields.
+/// Builds the SubjectAccessReview spec as match conditions see it, with its empty fields included.
 pub(super) fn spec(user: &UserInfo, query: &AccessQuery<'_>) -> Value {
     let mut spec =
         json!({"user": user.name, "groups": user.groups, "extra": user.extra, "uid": user.uid});
@@ -28,7 +28,7 @@ pub(super) fn spec(user: &UserInfo, query: &AccessQuery<'_>) -> Value {
     spec
 }
 
-/// As a webhook gets it.
+/// Builds the SubjectAccessReview that is sent to a webhook from its spec.
 pub(super) fn request(mut spec: Value, version: &str) -> Value {
     if version == "v1beta1" {
         spec["group"] = spec["groups"].take();
@@ -52,7 +52,8 @@ fn omit_empty(value: &mut Value) {
     }
 }
 
-/// What cannot be parsed or expressed is left out, which asks for more than the request does.
+/// Converts a label selector to review requirements. Terms that cannot be parsed or expressed are omitted, so the review asks for more
+/// access than the request needs.
 fn labels(text: &str) -> Vec<Value> {
     let selector = LabelSelector::parse(text);
     let requirements = selector

@@ -68,7 +68,7 @@ pub struct WebhookAuthorizer {
 }
 
 impl WebhookAuthorizer {
-    /// One that is asked about everything, and has no opinion when it fails. `version` is `v1` or `v1beta1`.
+    /// Creates an authorizer that has no match conditions, and no opinion when the webhook fails. `version` is `v1` or `v1beta1`.
     pub fn new(
         webhook: Webhook,
         version: &str,
@@ -175,7 +175,7 @@ impl WebhookAuthorizer {
         })
     }
 
-    /// A condition that is false decides, even if others fail.
+    /// Evaluates the match conditions. A false condition decides the result, even if other conditions fail with an error.
     fn matches(&self, spec: &Value) -> Result<bool, EvaluationError> {
         let mut outcome = Ok(true);
         for condition in &self.conditions {

@@ -55,7 +55,7 @@ mod tests {
     use crate::rbac::bootstrap_objects;
 
     #[test]
-    fn admin_gathers_edit_and_view() {
+    fn the_admin_role_aggregates_edit_and_view() {
         let mut all: Vec<Arc<Value>> = bootstrap_objects()
             .into_iter()
             .filter(|o| o.resource == "clusterroles")
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_come_once_in_the_order_of_selectors_and_then_of_names() {
+    fn aggregated_rules_are_deduplicated_and_ordered_by_selector_then_role_name() {
         let source = |name: &str, label: &str, verb: &str| {
             let metadata = json!({"name": name, "labels": {label: "true"}});
             Arc::new(json!({"metadata": metadata, "rules": [{"verbs": [verb]}]}))

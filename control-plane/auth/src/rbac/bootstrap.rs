@@ -7,24 +7,24 @@ use serde_json::{Map, Value, json};
 use super::policy::GROUP;
 
 const POLICY: &str = include_str!("bootstrap_policy.txt");
-/// Of the objects that Kubernetes itself brings.
+/// The label that marks the default RBAC objects of Kubernetes.
 const BOOTSTRAPPING_LABEL: &str = "kubernetes.io/bootstrapping";
-/// While it is `true` the object is brought back to what it should be at every start.
+/// The annotation that, while it is `true`, has the object reconciled with its default at every start.
 pub(super) const AUTOUPDATE_ANNOTATION: &str = "rbac.authorization.kubernetes.io/autoupdate";
 const CONTROLLER_ROLES: &str = "system:controller:";
 
-/// One object to be there at every start.
+/// One default RBAC object, which is ensured at every start.
 #[derive(Clone, Debug, PartialEq)]
 pub struct BootstrapObject {
-    /// Plural.
+    /// The resource's plural name.
     pub resource: &'static str,
-    /// Empty for cluster-scoped ones.
+    /// The namespace, which is empty for cluster-scoped objects.
     pub namespace: String,
     pub name: String,
     pub object: Value,
 }
 
-/// All of them; roles before the bindings that name them.
+/// Returns all default RBAC objects, with roles before the bindings that refer to them.
 pub fn bootstrap_objects() -> Vec<BootstrapObject> {
     let mut objects: Vec<BootstrapObject> = Vec::new();
     for line in POLICY.lines().filter(|line| !line.starts_with('#')) {
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_have_kubernetes_shape() {
+    fn bootstrap_objects_have_the_same_shape_as_in_kubernetes() {
         assert_eq!(
             find("clusterroles", "cluster-admin"),
             json!({
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn every_binding_names_a_role_that_is_there() {
+    fn every_bootstrap_binding_refers_to_an_existing_role() {
         let objects = bootstrap_objects();
         for binding in objects.iter().filter(|o| o.resource.ends_with("bindings")) {
             let role = &binding.object["roleRef"];

@@ -64,7 +64,8 @@ impl Rbac {
         }
     }
 
-    /// The index with every change that the caches have. Rules are evaluated after the lock is released: they can be long.
+    /// Brings the index up to date with the caches and returns it. Rules are evaluated after the lock is released, because they can be
+    /// long.
     fn current(&self) -> RwLockReadGuard<'_, State> {
         let newest = || (self.changes.each_ref()).map(|at| Some(at.load(Ordering::Acquire)));
         let state = self.state.read();
@@ -84,7 +85,7 @@ impl Rbac {
         RwLockWriteGuard::downgrade(state)
     }
 
-    /// Allows by the first rule that does; never denies.
+    /// Allows the query if a rule permits it, stopping at the first such rule. Never denies.
     pub fn decide(&self, user: &UserInfo, query: &AccessQuery<'_>) -> Decision {
         let grants = self.current().index.grants(user, query.namespace);
         let mut missing = BTreeSet::new();

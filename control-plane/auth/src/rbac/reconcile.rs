@@ -1,5 +1,5 @@
-//! Brings an object of the bootstrap policy back to what it should be, as Kubernetes does at every start: what is missing
-//! is added, what others added is kept, and nothing is touched where the autoupdate annotation says `false`.
+//! Reconciles an object of the bootstrap policy, as Kubernetes does at every start. Missing parts are added, additions by others are kept,
+//! and nothing is changed if the autoupdate annotation is `false`.
 //!
 //! Upstream: `staging/src/k8s.io/component-helpers/auth/rbac/reconciliation`.
 
@@ -9,7 +9,7 @@ use super::bootstrap::AUTOUPDATE_ANNOTATION;
 use super::rule::missing_permissions;
 use super::{PolicyRule, policy};
 
-/// The object to write, or none if the one that is there will do. `held` is what is stored.
+/// Returns the object to write, or `None` if the stored object, `held`, needs no change.
 pub fn reconciled(wanted: &Value, held: &Value) -> Option<Value> {
     let annotation = held["metadata"]["annotations"]
         .get(AUTOUPDATE_ANNOTATION)
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_added_and_never_taken() {
+    fn reconciliation_adds_rules_and_never_removes_them() {
         let get = json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]});
         let list = json!({"verbs": ["list"], "apiGroups": [""], "resources": ["pods"]});
         let wanted = role(json!([get]), Some("true"));

@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::authz::AccessQuery;
 
-/// The bytes of all combinations of a role's verbs, groups, resources and names: about 100,000 of them.
+/// The maximum total size of all combinations of a role's verbs, groups, resources and names. It allows about 100,000 combinations.
 const ATOM_BYTES_LIMIT: usize = 24 << 20;
-/// What a combination takes besides its words.
+/// The memory overhead of one combination of verb, group, resource and name, in addition to its strings.
 const BYTES_PER_ATOM: usize = 200;
-/// Combinations times words of the rules that they are compared with.
+/// The maximum work of a coverage check: the number of combinations times the number of strings in the rules that they are compared with.
 const COMPARISONS_LIMIT: usize = 500_000_000;
 const TOO_MANY: &str = "(too many combinations to compare: split the role, or ask for the verb \"escalate\" or \"bind\")";
 
@@ -40,13 +40,13 @@ fn has_or_all(set: &[String], wanted: &str) -> bool {
     set.iter().any(|v| v == "*" || v == wanted)
 }
 
-/// `*` at the end stands for any rest.
+/// Returns whether a non-resource path matches a pattern, in which a trailing `*` matches any suffix.
 fn path_matches(pattern: &str, path: &str) -> bool {
     pattern == path || (pattern.ends_with('*') && path.starts_with(pattern.trim_end_matches('*')))
 }
 
 impl PolicyRule {
-    /// `*` on everything: what the superuser's role holds.
+    /// Returns the rules that allow everything with `*`, as the superuser's role has them.
     pub fn everything() -> [Self; 2] {
         let all = || vec!["*".to_owned()];
         [
@@ -118,7 +118,7 @@ impl PolicyRule {
         ]
     }
 
-    /// At least the number of [`Self::atoms`], and their bytes.
+    /// Returns upper bounds on the number of [`Self::atoms`] and on their total size in bytes.
     fn atoms_size(&self) -> (usize, usize) {
         let count = self
             .lists()
@@ -167,7 +167,7 @@ impl PolicyRule {
         atoms
     }
 
-    /// As error messages show a rule.
+    /// Formats the rule for error messages.
     fn describe(&self) -> String {
         let parts = [
             ("APIGroups", &self.api_groups),
@@ -184,7 +184,8 @@ impl PolicyRule {
     }
 }
 
-/// A rule names `RESOURCE/SUBRESOURCE` as one text. An access review may have all of that text in `resource`.
+/// Returns whether a rule's resource pattern matches. A rule names `RESOURCE/SUBRESOURCE` as one string, and an access review may have that
+/// whole string in `resource`.
 ///
 /// Upstream: `ResourceMatches` in `pkg/apis/rbac/v1/evaluation_helpers.go`.
 fn resource_matches(pattern: &str, resource: &str, subresource: &str) -> bool {
@@ -211,7 +212,8 @@ pub fn quoted_list(values: &[String]) -> String {
     )
 }
 
-/// The work is the product of the lengths of a rule's lists, and a namespace's admin writes both sides.
+/// Returns whether the rules are small enough to check that `held` covers `wanted`. The work is the product of the lengths of a rule's
+/// lists, and a namespace's admin controls both sides.
 fn is_comparable(held: &[PolicyRule], wanted: &[PolicyRule]) -> bool {
     let (counts, bytes): (Vec<_>, Vec<_>) = wanted.iter().map(PolicyRule::atoms_size).unzip();
     let [count, bytes] = [counts, bytes].map(|all| all.into_iter().fold(0, usize::saturating_add));
@@ -223,7 +225,7 @@ fn is_comparable(held: &[PolicyRule], wanted: &[PolicyRule]) -> bool {
     bytes <= ATOM_BYTES_LIMIT && count.saturating_mul(words) <= COMPARISONS_LIMIT
 }
 
-/// What of `wanted` is not covered by `held`, one line each, sorted; empty if everything is.
+/// Returns the permissions in `wanted` that `held` does not cover, as sorted lines. The result is empty if all are covered.
 pub fn missing_permissions(held: &[PolicyRule], wanted: &[PolicyRule]) -> Vec<String> {
     if !is_comparable(held, wanted) {
         return vec![TOO_MANY.to_owned()];
@@ -321,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn permissions_that_are_not_held_are_named() {
+    fn missing_permissions_are_listed() {
         let held =
             rules(json!([{"verbs": ["get", "list"], "apiGroups": [""], "resources": ["pods"]}]));
         let check = |wanted: serde_json::Value, expect: &[&str]| {
@@ -371,7 +373,7 @@ mod tests {
         }
     }
 
-    /// Otherwise a user could grant more than the user holds.
+    /// Coverage must imply authorization. Otherwise a user could grant more permissions than the user holds.
     #[test]
     fn a_rule_allows_every_request_that_a_covered_rule_allows() {
         let resources = [

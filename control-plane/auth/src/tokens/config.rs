@@ -10,26 +10,26 @@ use std::time::Duration;
 use pki::TokenKeys;
 use serde_json::{Value, json};
 
-/// What the flags say; the default is none of them.
+/// The service account flags. The default has none of them set.
 #[derive(Clone, Debug, Default)]
 pub struct ServiceAccountOptions {
-    /// The first is that of new tokens.
+    /// The accepted issuers. The first is used for new tokens.
     pub issuers: Vec<String>,
     pub audiences: Vec<String>,
     pub jwks_uri: Option<String>,
     pub signing_key: Option<TokenKeys>,
     pub verifying_keys: Option<TokenKeys>,
     pub max_expiration: Option<Duration>,
-    /// Whether pods' tokens expire when they say so, and not after a year.
+    /// Whether pods' tokens expire at the requested time, rather than being extended to a year.
     pub strict_expiration: bool,
 }
 
 /// How tokens are issued and which are accepted.
 #[derive(Clone, Debug)]
 pub struct TokenConfig {
-    /// Never empty. The first is that of new tokens.
+    /// The accepted issuers, never empty. The first is used for new tokens.
     pub(super) issuers: Vec<String>,
-    /// The default of a TokenRequest.
+    /// The default audiences of a TokenRequest.
     pub(super) audiences: Vec<String>,
     pub(super) accepted_audiences: Vec<String>,
     jwks_uri: String,
@@ -37,7 +37,8 @@ pub struct TokenConfig {
 }
 
 impl TokenConfig {
-    /// `own_issuer` is `https://kubernetes.default.svc.DOMAIN`, and `server_url` where others reach this server.
+    /// Builds the configuration. `own_issuer` is `https://kubernetes.default.svc.DOMAIN`, and `server_url` is where clients reach this
+    /// server.
     pub fn new(own_issuer: &str, server_url: &str, options: ServiceAccountOptions) -> Self {
         let with_own = |list: &[String]| {
             let own = Some(own_issuer.to_owned()).filter(|own| !list.contains(own));
@@ -59,7 +60,7 @@ impl TokenConfig {
         }
     }
 
-    /// All that verify. `own` are those of the data directory.
+    /// Returns all keys that verify tokens. `own` are the keys from the data directory.
     pub(super) fn keys<'a>(&'a self, own: &'a TokenKeys) -> impl Iterator<Item = &'a TokenKeys> {
         self.options
             .signing_key
@@ -68,7 +69,7 @@ impl TokenConfig {
             .chain(&self.options.verifying_keys)
     }
 
-    /// `/.well-known/openid-configuration`.
+    /// Builds the document `/.well-known/openid-configuration`.
     pub fn openid_configuration(&self, own: &TokenKeys) -> Value {
         let algorithms: BTreeSet<_> = self
             .keys(own)
@@ -83,7 +84,7 @@ impl TokenConfig {
         })
     }
 
-    /// `/openid/v1/jwks`.
+    /// Builds the JSON Web Key Set that `/openid/v1/jwks` serves.
     pub fn key_set(&self, own: &TokenKeys) -> Value {
         let mut ids = HashSet::new();
         let keys = self

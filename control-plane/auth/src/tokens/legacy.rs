@@ -39,11 +39,11 @@ struct LegacyClaims {
     sub: String,
 }
 
-/// Whose legacy token it is.
+/// The identity that a legacy token carries: its service account and its Secret.
 #[derive(Clone, Copy, Debug)]
 pub struct LegacyToken<'a> {
     pub namespace: &'a str,
-    /// Name and uid of the service account.
+    /// The name of the service account.
     pub account: &'a str,
     pub uid: &'a str,
     /// The Secret that holds the token.
@@ -51,10 +51,11 @@ pub struct LegacyToken<'a> {
 }
 
 impl LegacyToken<'_> {
-    /// A token that does not expire, for a Secret of type `kubernetes.io/service-account-token`.
+    /// Signs a token that does not expire, for a Secret of type `kubernetes.io/service-account-token`.
     ///
     /// # Errors
-    /// When the key does not sign.
+    ///
+    /// Fails if the key cannot sign.
     pub fn sign(self, keys: &TokenKeys) -> Result<String, KeyError> {
         keys.sign(&LegacyClaims {
             iss: ISSUER.into(),
@@ -71,18 +72,18 @@ impl LegacyToken<'_> {
 #[derive(Default)]
 pub(super) struct UsageTracker {
     client: OnceLock<Client>,
-    /// A day, and the Secrets that were labelled on it: a busy token must not be recorded again before the cache shows it.
+    /// The current day and the Secrets already labelled on it, so that a busy token is not recorded again before the cache shows the label.
     recorded: Mutex<(String, HashSet<String>)>,
 }
 
 impl ServiceAccountTokens {
-    /// From now on `client` records on Secrets that their token was used.
+    /// Starts recording, through `client`, on each Secret that its legacy token was used.
     pub fn track_legacy_tokens(&self, client: Client) {
         // Only the start sets it, once.
         let _ = self.0.usage.client.set(client);
     }
 
-    /// As `authenticate`, for legacy tokens. They are for the API server alone.
+    /// Like `authenticate`, for legacy tokens, which are valid only for the API server's own audiences.
     pub(super) fn authenticate_legacy(
         &self,
         token: &str,
@@ -238,7 +239,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_legacy_token_is_good_while_its_secret_holds_it() {
+    async fn a_legacy_token_is_valid_while_its_secret_holds_it() {
         let (objects, tokens, token) = tokens();
         let now: Timestamp = TODAY.parse().expect("a time");
         let check = |token: &str, audiences: &[String]| {

@@ -16,7 +16,7 @@ const GROUP: &str = "authentication.k8s.io";
 const DEFAULT_SECONDS: i64 = 3600;
 const MIN_SECONDS: i64 = 600;
 const MAX_SECONDS: i64 = 1 << 32;
-/// What kubelets ask for on behalf of pods; such tokens live on, so that pods that never read them again keep working.
+/// The token lifetime that kubelets request for pods. Such tokens are extended, so that pods that never reload them keep working.
 const EXTENDED_FROM_SECONDS: i64 = 3607;
 const EXTENDED_SECONDS: i64 = 365 * 24 * 3600;
 
@@ -243,7 +243,7 @@ fn validate(request: &Value) -> Result<(Vec<String>, i64), Status> {
     }
 }
 
-/// To the second, as the API writes times.
+/// Formats a time in RFC 3339 with second precision, as the API does.
 fn rfc3339(time: Timestamp) -> String {
     time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }

@@ -1,4 +1,4 @@
-//! Tokens from request to user, and what makes them bad.
+//! Tests service account tokens from issuance to authentication, and the conditions that invalidate them.
 
 use std::sync::Arc;
 
@@ -50,7 +50,7 @@ async fn issue(tokens: &ServiceAccountTokens, spec: Value) -> Result<String, Str
 }
 
 #[tokio::test]
-async fn a_bound_token_is_good_while_its_objects_are_there() {
+async fn a_bound_token_is_valid_while_its_objects_exist() {
     let (objects, tokens) = tokens();
     let spec = json!({"boundObjectRef": {"kind": "Pod", "apiVersion": "v1", "name": "p"}});
     let token = issue(&tokens, spec).await.expect("issued");
@@ -112,7 +112,7 @@ async fn signature_and_audience_are_checked() {
 }
 
 #[tokio::test]
-async fn requests_are_validated() {
+async fn token_requests_are_validated() {
     let (_, tokens) = tokens();
     let check = async |spec: Value, expect: &str| {
         assert_eq!(issue(&tokens, spec).await.expect_err("refused"), expect);
@@ -135,7 +135,7 @@ async fn requests_are_validated() {
 }
 
 #[tokio::test]
-async fn tokens_of_the_key_before_are_good_until_the_change_is_finished() {
+async fn tokens_of_the_previous_key_stay_valid_until_the_rotation_is_finished() {
     let (_, tokens) = tokens();
     let (first, second) = (rcgen::KeyPair::generate(), rcgen::KeyPair::generate());
     let first = first.expect("key").serialize_pem();
@@ -156,7 +156,7 @@ async fn tokens_of_the_key_before_are_good_until_the_change_is_finished() {
 }
 
 #[test]
-fn keys_are_published() {
+fn token_verification_keys_are_published() {
     let (_, tokens) = tokens();
     let shared = &tokens.0;
     let key = &shared.config.key_set(&shared.keys)["keys"][0];
@@ -175,7 +175,7 @@ fn keys_are_published() {
 }
 
 #[test]
-fn bootstrap_tokens() {
+fn only_valid_bootstrap_tokens_authenticate() {
     use base64::Engine;
     let objects = Objects::default();
     let put = |expiration: &str, groups: &str| {

@@ -1,4 +1,4 @@
-//! Checking a service-account token: signature (remembered), time, audience, and that what it is bound to still exists.
+//! Verifies a service account token: its signature (with a cache), times and audience, and that its bound objects still exist.
 //!
 //! Upstream: `pkg/serviceaccount/claims.go`.
 
@@ -15,9 +15,10 @@ use super::ServiceAccountTokens;
 use crate::authn::OidcError;
 use crate::identity::UserInfo;
 
-/// Clocks may differ by this, and an object that is being deleted keeps its tokens for this long.
+/// The allowed clock skew, which is also how long the tokens of an object that is being deleted stay valid.
 const LEEWAY: SignedDuration = SignedDuration::from_secs(60);
-/// Upstream allows [`LEEWAY`]. But a token from a master whose clock was hours ahead would then lock its pod out for hours.
+/// How far in the future a token's `nbf` and `iat` may be. Upstream allows only [`LEEWAY`], but then a token from a master whose clock was
+/// hours ahead would lock its pod out for hours.
 const ISSUED_AHEAD: SignedDuration = SignedDuration::from_hours(24);
 
 /// Why a token is not valid; the text is upstream's.
@@ -51,14 +52,14 @@ pub enum TokenError {
     Oidc(#[from] OidcError),
     #[error("authentication webhook failed: {0}")]
     Webhook(CallError),
-    /// The webhook's own reason.
+    /// The authentication webhook rejected the token, with this reason.
     #[error("{0}")]
     Rejected(String),
 }
 
 impl ServiceAccountTokens {
-    /// Whose token it is and for which of `audiences` it is valid (empty: the API server's own). `None` if it is not one
-    /// of ours.
+    /// Authenticates a service account token. Returns its user and those of `audiences` for which it is valid (empty means the API server's
+    /// own), or `None` if it is not a token of this cluster.
     pub(crate) fn authenticate(
         &self,
         token: &str,
@@ -101,7 +102,7 @@ impl ServiceAccountTokens {
         Ok((user(claims), good_for))
     }
 
-    /// Reads the issuer without checking anything.
+    /// Returns whether the token names one of this cluster's issuers. Verifies nothing.
     fn is_ours(&self, token: &str) -> bool {
         #[derive(serde::Deserialize)]
         struct Issuer {
@@ -175,7 +176,7 @@ impl ServiceAccountTokens {
     }
 }
 
-/// Those of the `target` audiences that a token has; at least one.
+/// Returns the audiences that are in both `token` and `target`. Fails if there are none.
 pub(crate) fn common_audiences(
     token: &[String],
     target: &[String],

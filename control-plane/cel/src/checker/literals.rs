@@ -1,4 +1,4 @@
-//! Checks of what is written out: texts that must be durations, timestamps, patterns and formats, and lists of one type.
+//! Checks of literals: strings that must be valid durations, timestamps, patterns or formats, and lists whose items must have one type.
 
 use super::Checker;
 use crate::ast::{Expression, Id, Kind};
@@ -20,7 +20,7 @@ pub(super) fn type_of<'s>(value: &Value<'static>) -> Type<'s> {
 }
 
 impl<'s> Checker<'_, 's, '_, '_> {
-    /// Goes through an expression whose types are known. Within `format`, lists may hold what they like.
+    /// Checks the literals in a type-checked expression. Within `format`, lists may have items of mixed types.
     pub(super) fn check_literals(&mut self, expression: &Expression, mixed: bool) {
         match &expression.kind {
             Kind::Missing | Kind::Literal(_) | Kind::Name(_) => {}
@@ -84,7 +84,7 @@ impl<'s> Checker<'_, 's, '_, '_> {
         }
     }
 
-    /// Reports elements that are of another type than the first; for lists only the first of them.
+    /// Reports the elements whose type differs from that of the first. With `once`, as for lists, only the first mismatch is reported.
     fn check_same(&mut self, elements: Vec<(Id, bool)>, once: bool) {
         let mut first: Option<Type<'s>> = None;
         for (id, optional) in elements {

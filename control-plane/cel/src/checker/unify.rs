@@ -1,13 +1,13 @@
-//! Settles types that are not known yet, by what they are used for.
+//! Type unification: infers type parameters from how they are used.
 
 use crate::types::Type;
 
-/// Looks at types that one expression may cause. Types can double with each step, and nobody writes such expressions.
+/// The maximum number of unification steps for one expression. Types can double in size with each step, but no real expression comes close.
 const MAX_STEPS: u32 = 2_000_000;
-/// Types within each other: the stack is deep enough for them.
+/// The maximum nesting depth of types, for which the stack is large enough.
 const MAX_NESTED: u32 = 400;
 
-/// What parameters stand for. Attempts that fail leave no trace.
+/// The current bindings of type parameters. A failed unification is rolled back.
 #[derive(Default)]
 pub(super) struct Unifier<'s> {
     bound: Vec<Option<Type<'s>>>,
@@ -27,7 +27,7 @@ impl<'s> Unifier<'s> {
         self.steps >= MAX_STEPS
     }
 
-    /// Goes into a type; `nested` is one less again when it is left. False where that is too much.
+    /// Counts one step and one level of nesting, which the caller undoes by decrementing `nested`. Returns `false` if a limit is exceeded.
     fn enter(&mut self) -> bool {
         self.steps += 1;
         self.nested += 1;
@@ -42,7 +42,7 @@ impl<'s> Unifier<'s> {
         self.changed.push((parameter, before));
     }
 
-    /// Whether a value of one type can stand where the other is wanted. Settles parameters on both sides.
+    /// Returns whether a value of type `given` is assignable to `expected`, binding type parameters on both sides.
     pub(super) fn fits(&mut self, expected: &Type<'s>, given: &Type<'s>) -> bool {
         self.all_fit([(expected, given)])
     }
@@ -101,7 +101,7 @@ impl<'s> Unifier<'s> {
         }
     }
 
-    /// Lets a parameter stand for a type. Says whether that is possible, and whether the parameter stood for something.
+    /// Binds a type parameter to the type `to`. Returns whether that is possible, and whether the parameter was already bound.
     fn settle(&mut self, to: &Type<'s>, parameter: u32) -> (bool, bool) {
         if matches!(to, Type::Parameter(other) if *other == parameter) {
             return (true, true);
@@ -153,7 +153,7 @@ impl<'s> Unifier<'s> {
         }
     }
 
-    /// The type with all that is settled put in. What is still open becomes `dyn` at the end.
+    /// Substitutes all bound type parameters in a type. With `at_end`, unbound parameters become `dyn`.
     pub(super) fn settled(&mut self, kind: &Type<'s>, at_end: bool) -> Type<'s> {
         let settled = if self.enter() {
             self.settled_parts(kind, at_end)
@@ -182,7 +182,7 @@ impl<'s> Unifier<'s> {
         }
     }
 
-    /// A signature's type with its letters replaced by these types.
+    /// Instantiates a signature's type by replacing its type parameters with `letters`.
     pub(super) fn instance(&mut self, kind: &Type<'s>, letters: &[Type<'s>]) -> Type<'s> {
         match kind {
             Type::Parameter(letter) => letters[*letter as usize].clone(),
@@ -198,7 +198,7 @@ impl<'s> Unifier<'s> {
     }
 }
 
-/// Whether the first type takes at least as much as the second.
+/// Returns whether the first type is at least as general as the second.
 pub(super) fn is_as_general(one: &Type<'_>, other: &Type<'_>) -> bool {
     match (one, other) {
         (Type::Dyn | Type::Parameter(_), _) => true,

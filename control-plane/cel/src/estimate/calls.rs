@@ -1,4 +1,4 @@
-//! What calls can cost, by the rule that the function's row names, and how large their results can be.
+//! Estimates the cost of calls, by each function's cost rule, and the size of their results.
 
 use super::range::UNKNOWN;
 use super::{Elements, Estimator, NodeEstimate, ONE, Range, Step};
@@ -11,18 +11,18 @@ pub(super) struct Call<'a, 'c, 's> {
     pub(super) overload: &'static Overload,
     pub(super) target: Option<&'a NodeEstimate>,
     pub(super) arguments: &'a [NodeEstimate],
-    /// What the checker found for the target and the arguments; an overload's own types are narrower for `dyn`.
+    /// The checked types of the target and the arguments. For `dyn`, an overload's own types are narrower.
     pub(super) types: &'a [&'c Type<'s>],
     pub(super) estimator: &'a Estimator<'c, 's>,
 }
 
-/// The longest name of a format.
+/// The maximum length of a named format's name.
 const MAX_FORMAT_SIZE: u64 = 64;
 
 type Estimate = (Range, Option<Range>);
 
 impl Call<'_, '_, '_> {
-    /// The size of an argument; the first is what the function is called on, if it is.
+    /// Returns the size range of an argument. For a method call, index 0 is the receiver.
     fn size(&self, index: usize) -> Range {
         let mut parts = self.target.into_iter().chain(self.arguments);
         parts
@@ -85,7 +85,7 @@ impl Call<'_, '_, '_> {
         }
     }
 
-    /// Between texts and bytes, the sizes are known: a character has one to four bytes.
+    /// Estimates a conversion. Between strings and bytes the result's size is known, because a character has one to four bytes.
     fn convert(&self) -> Estimate {
         let size = self.size(0);
         let converted = match (self.function.cost_rule, self.first_type()) {
@@ -130,7 +130,7 @@ impl Call<'_, '_, '_> {
         }
     }
 
-    /// `==` between two values of one of Kubernetes' own types. Upstream has no such row for `!=`.
+    /// Estimates `==` between two values of one of Kubernetes' library types. Upstream has no such rule for `!=`.
     fn library_equality(&self) -> Option<Range> {
         let ("_==_", [Type::Library(left), Type::Library(right)]) =
             (self.function.name, self.types)
@@ -195,7 +195,7 @@ impl Call<'_, '_, '_> {
         self.estimator.size_at(&path).unwrap_or(UNKNOWN)
     }
 
-    /// One pass over a list; what is not known to be one counts as a text.
+    /// Estimates one pass over a list. A receiver that is not known to be a list is treated as a string.
     fn elements(&self) -> Range {
         match self.types.first() {
             Some(Type::List(items)) if matches!(**items, Type::String | Type::Bytes) => {
@@ -268,7 +268,7 @@ impl Call<'_, '_, '_> {
     }
 }
 
-/// `condition ? a : b`.
+/// Estimates the conditional operator, `condition ? a : b`.
 pub(super) fn conditional(arguments: &[NodeEstimate]) -> NodeEstimate {
     let [condition, yes, no] = arguments else {
         return NodeEstimate::default();
@@ -281,7 +281,7 @@ pub(super) fn conditional(arguments: &[NodeEstimate]) -> NodeEstimate {
     }
 }
 
-/// Where the result of a call is in the schema, for `list[0]` and `map['a']`, and what lists hold that are put together.
+/// Records the schema path of the result of an index call (`list[0]`, `map['a']`), or the element sizes of concatenated lists.
 pub(super) fn locate_result(
     name: &str,
     arguments: &[NodeEstimate],

@@ -1,4 +1,4 @@
-//! A least and a most, with sums and products that stop at the largest number.
+//! A range with a minimum and a maximum, and saturating addition and multiplication.
 
 use std::ops::{Add, Mul};
 
@@ -29,12 +29,12 @@ impl Range {
         }
     }
 
-    /// The union of all, or nothing where there are none.
+    /// Returns the union of all ranges, or the zero range if there are none.
     pub(super) fn around(ranges: impl Iterator<Item = Range>) -> Range {
         ranges.reduce(Range::union).unwrap_or_default()
     }
 
-    /// Rounded up.
+    /// Multiplies both bounds by `factor`, rounding up.
     pub(super) fn scaled(self, factor: f64) -> Range {
         let scale = |value: u64| (value as f64 * factor).ceil() as u64;
         Range {

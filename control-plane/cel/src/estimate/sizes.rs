@@ -1,9 +1,10 @@
-//! Sizes by where a value comes from: `self.containers[0].name` is as long as the schema lets that field be.
+//! Looks up the size of a value by its path in the schema: `self.containers[0].name` is at most as long as the schema allows for that
+//! field.
 
 use crate::names::unescape;
 use crate::schema::{Schema, Shape, most_elements, property};
 
-/// The path from a variable to a value. Without one, nothing is known.
+/// The path from a variable to a value. Without a path, the value's size is unknown.
 pub(super) type Path = Vec<Step>;
 
 #[derive(Clone, Debug)]
@@ -15,7 +16,7 @@ pub(super) enum Step {
     Indices,
 }
 
-/// The most characters, items or entries of what is there. None where there is nothing.
+/// Returns the maximum number of characters, items or entries of the value at `path`, or `None` if the schema has no such value.
 pub(super) fn largest(root: &dyn Schema, path: &[Step]) -> Option<u64> {
     let Some((step, rest)) = path.split_first() else {
         return Some(most_elements(root));

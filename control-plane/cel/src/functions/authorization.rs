@@ -1,4 +1,4 @@
-//! The steps of a request to the authorizer, and what its decision says.
+//! The functions that build an authorization check and read its decision.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Functions named like types: they convert to them. `type` gives a value's type, `dyn` turns type checks off.
+//! The conversion functions, each named after its target type. `type` returns a value's type, and `dyn` turns type checks off.
 
 use super::Row;
 use crate::cost::CostRule;

@@ -1,4 +1,4 @@
-//! `'%s is %d'.format([name, count])`: clauses, the values that each takes, and their text.
+//! String formatting, as in `'%s is %d'.format([name, count])`: the clauses, the values that each accepts, and their output.
 
 use std::fmt::Write;
 
@@ -18,7 +18,7 @@ pub(super) const ROWS: &[Row] = &[(
     &["string.(list(dyn)): string"],
 )];
 
-/// Digits behind the point that anybody can read.
+/// The maximum number of digits after the decimal point that a format clause may request.
 const MAX_PRECISION: usize = 1000;
 
 /// A part of a format string.
@@ -30,7 +30,7 @@ enum Piece<'f> {
     },
 }
 
-/// Reads the next piece; `rest` is not empty.
+/// Parses the next piece of a format string. `rest` must not be empty.
 fn piece<'f>(rest: &mut &'f str) -> Result<Piece<'f>, String> {
     let Some(clause) = rest.strip_prefix('%') else {
         let end = rest.find('%').unwrap_or(rest.len());
@@ -103,7 +103,7 @@ fn wrapped(error: &Error) -> Error {
     Error::new(error.kind(), format!("error during formatting: {error}"))
 }
 
-/// What a clause says of a value that it cannot show.
+/// Returns the error message for a format clause that does not support the type `kind`.
 fn unsupported_clause(letter: char, kind: &str) -> String {
     let takes = match letter {
         'd' => "decimal clause can only be used on integers",
@@ -177,7 +177,7 @@ fn hex(out: &mut String, bytes: &[u8], upper: bool) -> std::fmt::Result {
     })
 }
 
-/// Numbers with separated thousands, and with powers of ten written out: the locale that upstream has is English.
+/// Formats a number for upstream's English locale, with thousands separators and with powers of ten written out.
 fn number_in_english(
     out: &mut String,
     number: f64,
@@ -223,7 +223,7 @@ fn number_in_english(
     Ok(())
 }
 
-/// A value for `%s`.
+/// Formats a value for the `%s` clause.
 fn plain(out: &mut String, value: &Value<'_>, tracker: &mut CostTracker) -> Result<(), Error> {
     match value {
         Value::List(list) => listed(out, list, tracker),
@@ -241,7 +241,7 @@ fn plain(out: &mut String, value: &Value<'_>, tracker: &mut CostTracker) -> Resu
     }
 }
 
-/// A value within a list or a map: as an expression would write it.
+/// Formats a value inside a list or a map, in the syntax of a CEL literal.
 fn literal(out: &mut String, value: &Value<'_>, tracker: &mut CostTracker) -> Result<(), Error> {
     tracker.step(4)?;
     tracker.text(out.len() / 64)?;
@@ -307,7 +307,7 @@ fn mapped(out: &mut String, map: &Map<'_>, tracker: &mut CostTracker) -> Result<
     Ok(())
 }
 
-/// Holds a format string against the types of its arguments. The error names the argument that it is about, if it is one.
+/// Validates a format string against the types of its arguments. The error includes the index of the offending argument, if there is one.
 pub(crate) fn check_format(
     template: &str,
     types: &[&Type<'_>],

@@ -12,10 +12,10 @@ use crate::cost_tracker::CostTracker;
 use crate::error::Error;
 use crate::value::{Library, Timestamp, Value};
 
-/// A format that texts can be held against.
+/// A named format against which strings can be validated.
 pub struct Format {
     pub(crate) name: &'static str,
-    /// The length of the pattern that upstream has for it: the cost is counted by that.
+    /// The length of upstream's regular expression for this format, on which the cost is based.
     pub(crate) pattern_length: u64,
     errors: fn(&str) -> Vec<String>,
 }
@@ -124,7 +124,7 @@ fn error_unless(valid: bool, why: &str) -> Vec<String> {
     }
 }
 
-/// The beginning of a name, with an end that makes it whole.
+/// Turns a name prefix into a complete name for validation, by replacing a trailing dash with a letter.
 fn completed(text: &str) -> String {
     match text.strip_suffix('-') {
         Some(bare) => format!("{bare}a"),

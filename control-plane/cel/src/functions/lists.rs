@@ -1,4 +1,4 @@
-//! Kubernetes' own functions on lists, and the positions of items and of texts.
+//! Kubernetes' own list functions, and the functions that find the index of an item or a substring.
 
 use std::cmp::Ordering;
 
@@ -137,7 +137,7 @@ fn min<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v>
     extreme(tracker, arguments, "min", Ordering::Less)
 }
 
-/// The first of these positions that holds the value.
+/// Returns the first of `positions` at which the list holds `value`.
 fn position<'v>(
     list: &List<'v>,
     value: &Value<'v>,

@@ -1,4 +1,4 @@
-//! Operators.
+//! The operators of CEL.
 
 use std::cmp::Ordering;
 
@@ -303,7 +303,7 @@ fn size<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v
     }
 }
 
-/// The whole number that an index is, for lists: `1`, `1u` and `1.0` are the same position.
+/// Converts a list index to an integer: `1`, `1u` and `1.0` are the same index.
 fn position(key: &Value<'_>) -> Result<i64, Error> {
     match Key::of(key) {
         Some(Key::Int(index)) => Ok(index),
@@ -339,7 +339,7 @@ fn list_item<'v>(list: &List<'v>, key: &Value<'_>) -> Result<Option<Value<'v>>, 
     index.and_then(|index| list.get(index)).transpose()
 }
 
-/// `value[key]`, also for fields. What has no parts has no such key.
+/// Evaluates `value[key]` or a field selection. A value that is not a container fails with "no such key".
 pub(crate) fn index<'v>(value: &Value<'v>, key: &Value<'_>) -> EvalResult<'v> {
     match value {
         Value::Optional(None) => Ok(Value::Optional(None)),
@@ -354,7 +354,7 @@ pub(crate) fn index<'v>(value: &Value<'v>, key: &Value<'_>) -> EvalResult<'v> {
     }
 }
 
-/// `value[?key]`, also for `value.?field`.
+/// Evaluates `value[?key]` or `value.?field`.
 pub(crate) fn optional_index<'v>(value: &Value<'v>, key: &Value<'_>) -> EvalResult<'v> {
     match value {
         Value::Optional(None) => Ok(Value::Optional(None)),

@@ -1,4 +1,4 @@
-//! Optional values. `or` and `orValue` are evaluated apart, since they may leave their argument alone.
+//! The functions on optional values. `or` and `orValue` are evaluated elsewhere, because they may skip evaluating their argument.
 
 use super::Row;
 use crate::cost::CostRule;

@@ -1,4 +1,4 @@
-//! Regular expressions: Go's syntax, matched in time that grows with the text and no faster.
+//! The regular expression functions. They use Go's syntax, and match in time linear in the text.
 
 use std::ops::Range;
 
@@ -28,14 +28,14 @@ pub(super) const ROWS: &[Row] = &[
     ),
 ];
 
-/// The size that one pattern may have: an expression may hold many.
+/// The maximum compiled size of one pattern. An expression may contain many patterns.
 const MAX_SIZE: usize = 100_000;
-/// The size of most patterns.
+/// The compiled size up to which a pattern counts as small, as most patterns do.
 const SMALL_SIZE: usize = 1_000;
-/// What compiling a pattern counts for, for each unit of its size.
+/// The steps charged for compiling a pattern, per unit of its size.
 pub(crate) const STEPS_PER_SIZE: usize = 16;
 
-/// Which of the functions a compiled pattern serves.
+/// The regular expression function for which a compiled pattern is used.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Pattern {
     Matches,
@@ -54,7 +54,7 @@ impl Pattern {
     }
 }
 
-/// Compiles a pattern that is written as Go takes it.
+/// Compiles a pattern in Go's syntax.
 pub(crate) fn compile_pattern(pattern: &str) -> Result<Regexp, Error> {
     match Regexp::new(pattern).map_err(rejected)? {
         regexp if regexp.size() > MAX_SIZE => Err(rejected(RegexpError::TooLarge)),
@@ -66,7 +66,7 @@ fn rejected(error: RegexpError) -> Error {
     error.to_string().into()
 }
 
-/// Applies a compiled pattern. The pattern itself is among the arguments, too, and not looked at.
+/// Applies a compiled pattern. The pattern's source text is also among the arguments, and is ignored.
 pub(crate) fn match_pattern<'v>(
     pattern: Pattern,
     compiled: &Regexp,
@@ -101,7 +101,7 @@ pub(crate) fn match_pattern<'v>(
     }
 }
 
-/// For a pattern that the expression computes.
+/// Compiles and applies a pattern that the expression computes at run time.
 fn computed<'v>(
     pattern: Pattern,
     tracker: &mut CostTracker,

@@ -1,4 +1,4 @@
-//! Quantities: `quantity('500Mi').isLessThan(quantity('1Gi'))`. What they share with versions is here, too.
+//! The quantity functions, as in `quantity('500Mi').isLessThan(quantity('1Gi'))`, including those that they share with versions.
 
 use api_machinery::{Quantity, QuantityFormat};
 
@@ -118,7 +118,7 @@ fn about<'v>(
     }
 }
 
-/// The whole number that a quantity is, if it is one.
+/// Returns the quantity as an integer, or `None` if it is not a whole number.
 fn integer(quantity: Quantity) -> Option<i64> {
     let whole = quantity.value();
     (Quantity::from_integer(whole, quantity.format()) == quantity).then_some(whole)

@@ -1,12 +1,12 @@
-//! Reads the signatures of the table of functions.
+//! Parses the signatures in the table of functions.
 
 use std::sync::Arc;
 
 use crate::types::{LibraryType, Type};
 
-/// One overload of a function. Letters have become parameters, numbered from zero.
+/// One overload of a function. The letters of its signature are type parameters, numbered from zero.
 pub(crate) struct Overload {
-    /// Called on its first argument.
+    /// Whether the overload is a method, whose receiver is its first argument.
     pub(crate) is_member: bool,
     pub(crate) arguments: Vec<Type<'static>>,
     pub(crate) result: Type<'static>,
@@ -14,7 +14,7 @@ pub(crate) struct Overload {
 }
 
 impl Overload {
-    /// Reads `string.(string, int): int`. The texts are the table's own: a wrong one is a mistake in the program.
+    /// Parses a signature such as `string.(string, int): int`. The signatures are built in, so a malformed one is a bug.
     pub(crate) fn parse(text: &str) -> Overload {
         let (target, rest) = text.split_once('(').expect("a signature has arguments");
         let (arguments, result) = rest.rsplit_once("): ").expect("a signature has a result");
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn signatures_are_read() {
+    fn function_signatures_are_parsed() {
         check("(): uint", false, &[], "uint");
         check("(string, bool): ip", false, &["string", "bool"], "net.IP");
         check("string.(int): string", true, &["string", "int"], "string");

@@ -106,7 +106,7 @@ fn ends_with<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v>
     }
 }
 
-/// Where a character begins, in bytes. None behind the end.
+/// Returns the byte offset of the character at `index`, or `None` if that is past the end.
 fn byte_of(text: &str, index: i64) -> Option<usize> {
     let index = usize::try_from(index).ok()?;
     if text.is_ascii() {
@@ -124,7 +124,7 @@ fn position(text: &str, index: i64) -> Result<usize, Error> {
     byte_of(text, index).ok_or_else(|| out_of_range(index))
 }
 
-/// A part of a text. It stays borrowed where the text is.
+/// Returns a substring, which stays borrowed if `text` is borrowed.
 fn part<'v>(text: &Text<'v>, range: std::ops::Range<usize>) -> Value<'v> {
     match text {
         Text::Borrowed(text) => Value::text(&text[range]),
@@ -183,7 +183,7 @@ fn substring<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResu
     Ok(part(text, first..last))
 }
 
-/// `indexOf`: the first position at or behind `from`.
+/// Implements `indexOf`: returns the first position of `part` at or after `from`.
 pub(super) fn index_of(text: &str, part: &str, from: i64) -> Result<i64, Error> {
     if part.is_empty() {
         return Ok(from);

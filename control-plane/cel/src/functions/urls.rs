@@ -1,4 +1,4 @@
-//! URLs, taken apart as Go's `net/url` takes them apart.
+//! The URL functions, which parse URLs as Go's `net/url` does.
 
 use std::fmt;
 
@@ -59,7 +59,7 @@ const TEXT: &[&str] = &["url.(): string"];
 pub struct Url {
     scheme: String,
     user: Option<String>,
-    /// With the port.
+    /// The host, including the port.
     host: String,
     path: String,
     /// The path as it was written.
@@ -68,7 +68,7 @@ pub struct Url {
 }
 
 impl Url {
-    /// Reads an absolute URL or an absolute path, as HTTP requests have them.
+    /// Parses an absolute URL or an absolute path, as they appear in HTTP requests.
     pub(crate) fn parse(text: &str) -> Result<Url, String> {
         Url::parts(text).map_err(|why| format!("parse {}: {why}", go_quote(text)))
     }
@@ -141,7 +141,7 @@ impl Url {
         (bare.unwrap_or(name), port)
     }
 
-    /// The path as it was written where that is a valid way to write it.
+    /// Returns the escaped path, keeping the original spelling if that is a valid encoding.
     fn escaped_path(&self) -> String {
         let valid = |byte: u8| is_plain(byte) || b"!'()*[]%".contains(&byte);
         if self.written_path.bytes().all(valid) {
@@ -159,7 +159,7 @@ impl Url {
     }
 }
 
-/// Bytes that Go leaves as they are in a path.
+/// Returns whether Go leaves this byte unescaped in a path.
 fn is_plain(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@".contains(&byte)
 }
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_are_taken_apart() {
+    fn urls_are_parsed_into_their_parts() {
         check(
             "https://example.com:80/a b",
             Ok("https example.com 80 /a%20b"),

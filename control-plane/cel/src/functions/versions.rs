@@ -1,4 +1,4 @@
-//! Semantic versions, with the errors of the library that upstream reads them by.
+//! Semantic versions, with the same errors as the library with which upstream parses them.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -46,7 +46,7 @@ pub(super) const ROWS: &[Row] = &[
 
 const NUMBER: &[&str] = &["semver.(): int"];
 
-/// A version. What is built from it has no part in comparisons.
+/// A semantic version. Build metadata is ignored in comparisons.
 #[derive(Clone, Debug)]
 pub struct Semver {
     numbers: [u64; 3],
@@ -96,7 +96,7 @@ impl Semver {
         })
     }
 
-    /// Reads also `v1.2` and `01.2.3`.
+    /// Parses a version leniently, also accepting `v1.2` and `01.2.3`.
     fn parse_leniently(text: &str) -> Result<Semver, String> {
         let text = text.strip_prefix('v').unwrap_or(text);
         let mut parts: Vec<String> = Vec::new();
@@ -131,7 +131,7 @@ impl Semver {
     }
 }
 
-/// Numbers come before words.
+/// Compares two pre-release identifiers. Numeric identifiers sort before alphanumeric ones.
 fn compare_parts(a: &str, b: &str) -> Ordering {
     match (a.parse::<u64>(), b.parse::<u64>()) {
         (Ok(a), Ok(b)) => a.cmp(&b),
@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_have_an_order() {
+    fn versions_are_ordered_by_semver_precedence() {
         let ordered = [
             "0.9.9",
             "1.0.0-1",

@@ -1,4 +1,4 @@
-//! Numbers, texts and words that are values.
+//! Parses literals: numbers, strings and keywords that are values.
 
 use super::Parser;
 use crate::ast::{Expression, Kind};
@@ -67,7 +67,7 @@ fn uint(text: &str) -> Option<u64> {
     }
 }
 
-/// The bytes of a quoted text. In bytes, `\xff` is one byte; in texts it is a character.
+/// Decodes the escapes of a quoted literal. `\xff` is one byte in a bytes literal, and one character in a string.
 fn unescape(quoted: &str, bytes: bool) -> Result<Vec<u8>, &'static str> {
     const UNESCAPE_ERROR: &str = "unable to unescape string";
     let quoted = quoted.replace("\r\n", "\n").replace('\r', "\n");

@@ -4,7 +4,7 @@ use super::{Parser, call};
 use crate::ast::{Bind, BindKind, Expression, Fold, FoldKind, Kind};
 
 impl Parser<'_, '_> {
-    /// What a call means: a macro where name and number of arguments are those of one.
+    /// Returns the node for a call, which is a macro if its name and number of arguments match one.
     pub(super) fn expand(
         &mut self,
         function: &str,

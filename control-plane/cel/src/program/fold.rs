@@ -1,4 +1,4 @@
-//! Macros that go through lists and maps. Costs are those of what upstream expands them to.
+//! Evaluates the macros that iterate over lists and maps. Their costs are those of upstream's expansions.
 
 use super::run::{Interpreter, condition};
 use super::{FoldNode, Node};
@@ -9,9 +9,9 @@ use crate::value::{Key, OwnedMap, Value, display, type_name};
 
 type EvalResult<'v> = Result<Value<'v>, Error>;
 
-/// What has come together so far.
+/// The result that a comprehension has accumulated so far.
 enum Accumulator<'v> {
-    /// `all`, `exists`: an error that a later element may make up for.
+    /// For `all` and `exists`: a pending error, which is discarded if a later element decides the result.
     Quantifier(Option<Error>),
     Count(u64),
     List(Vec<Value<'v>>),
@@ -76,7 +76,7 @@ impl<'v> Interpreter<'_, 'v> {
         }
     }
 
-    /// Takes one element in. Gives the result where no more elements are needed for it.
+    /// Processes one element of a comprehension. Returns the result if it is decided and the remaining elements can be skipped.
     fn element(
         &mut self,
         node: &'v FoldNode,

@@ -1,4 +1,4 @@
-//! From a checked expression to a program. What is always the same is evaluated here, once.
+//! Compiles a type-checked expression into a program. Constant subexpressions are evaluated here, once.
 
 use super::{BindNode, CallNode, FoldNode, MatchNode, MessageNode, Node, Program};
 use crate::activation::LIMIT_PER_EVALUATION;
@@ -11,9 +11,9 @@ use crate::functions::{
 use crate::regexp::Regexp;
 use crate::value::{Key, OwnedMap, Value};
 
-/// The work of compiling all patterns of one expression, where it is limited: that of about 60,000 states.
+/// The step limit for compiling all patterns of one expression, where a limit applies. It corresponds to about 60,000 states.
 const PATTERN_STEPS_LIMIT: usize = 1_000_000;
-/// A match may keep many states active for each byte. So many of a pattern's states count as one step.
+/// The number of a pattern's states that count as one step per matched byte. A match may keep many states active for each byte.
 const STATES_PER_STEP: usize = 16;
 
 /// Whether the constant patterns of an expression share a limit, and their matches are charged by size.
@@ -36,7 +36,7 @@ pub(super) fn plan(expression: &Expression, patterns: Patterns) -> Result<Progra
 }
 
 struct Planner<'e> {
-    /// Names that macros give; a value's position on the stack is that of its name here.
+    /// The names of the variables that macros have bound. A name's index here is its value's position on the stack.
     locals: Vec<&'e str>,
     patterns: Patterns,
     pattern_steps: usize,

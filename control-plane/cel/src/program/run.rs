@@ -13,15 +13,15 @@ use crate::error::{Error, ErrorKind};
 use crate::functions::{function, index, match_pattern, optional_index};
 use crate::value::{Key, Message, OwnedMap, Value, depth_around, no_such_key};
 
-/// Bytes of the stack that an evaluation may take, variables of policies included: half of what a thread has.
+/// The maximum stack size of an evaluation, including the variables of policies: half of a thread's stack.
 const MAX_STACK: usize = 1 << 20;
-/// Values within each other. Comparing and dropping them takes stack, too.
+/// The maximum nesting depth of values, because comparing and dropping them uses stack too.
 const MAX_DEPTH: u32 = 300;
 
 pub(super) struct Interpreter<'a, 'v> {
     pub(super) activation: &'a Activation<'v>,
     pub(super) locals: Vec<Value<'v>>,
-    /// Where the stack was when the evaluation began.
+    /// The stack address at which the evaluation began.
     pub(super) base: usize,
     pub(super) tracker: CostTracker,
     pub(super) budget: &'a mut Budget,
@@ -29,7 +29,7 @@ pub(super) struct Interpreter<'a, 'v> {
 
 type EvalResult<'v> = Result<Value<'v>, Error>;
 
-/// About where the stack ends now.
+/// Returns the approximate address of the current top of the stack.
 #[inline]
 pub(super) fn stack_address() -> usize {
     let here = 0_u8;
@@ -159,7 +159,7 @@ impl<'v> Interpreter<'_, 'v> {
         Ok(result)
     }
 
-    /// `&&` and `||`. One term that decides makes up for errors in others, whichever comes first.
+    /// Evaluates `&&` or `||`. A term that decides the result overrides errors in other terms, regardless of their order.
     fn logic(&mut self, all: bool, terms: &'v [Node]) -> EvalResult<'v> {
         let mut wrong = None;
         for term in terms {
@@ -172,7 +172,7 @@ impl<'v> Interpreter<'_, 'v> {
         wrong.map_or(Ok(Value::Bool(all)), Err)
     }
 
-    /// The value of an element, or none for `?element` that has none.
+    /// Evaluates an element of a literal. Returns `None` for an optional element, `?element`, that has no value.
     fn unless_none(&mut self, node: &'v Node, optional: bool) -> Result<Option<Value<'v>>, Error> {
         match self.run(node)? {
             Value::Optional(value) if optional => Ok(value.map(|value| (*value).clone())),
@@ -232,7 +232,8 @@ impl<'v> Interpreter<'_, 'v> {
     }
 }
 
-/// A condition's value. What it costs too much to know is an error that nothing makes up for.
+/// Classifies the result of a condition. The inner error may be overridden by another term, but the outer one, an exceeded cost limit, is
+/// fatal.
 pub(super) fn condition(result: EvalResult<'_>) -> Result<Result<bool, Error>, Error> {
     match result {
         Ok(Value::Bool(value)) => Ok(Ok(value)),

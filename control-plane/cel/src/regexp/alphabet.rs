@@ -10,13 +10,13 @@ use std::collections::{BTreeSet, HashMap};
 
 use regex_syntax::hir::{Class, ClassUnicode, ClassUnicodeRange, Hir, HirKind, Repetition};
 
-/// The first characters with two, three and four bytes.
+/// The first code points that take two, three and four bytes in UTF-8.
 const WIDTHS: [u32; 3] = [0x80, 0x800, 0x1_0000];
 /// The first character behind the surrogates.
 const AFTER_SURROGATES: u32 = 0xE000;
-/// Ranges beyond ASCII from which on a class is worth the effort.
+/// The number of non-ASCII ranges that a class must have for shrinking the alphabet to be worthwhile.
 const MANY_RANGES: usize = 8;
-/// Different classes and characters beyond ASCII that are distinguished. The effort grows with their number times their ranges.
+/// The maximum number of distinct non-ASCII classes and characters. The work grows with their number times their ranges.
 const MAX_SETS: usize = 512;
 
 /// Characters beyond ASCII, as half-open ranges.
@@ -30,7 +30,7 @@ pub(super) struct Alphabet {
 }
 
 impl Alphabet {
-    /// `None` for an expression that is small without one.
+    /// Builds the reduced alphabet of an expression. Returns `None` if the expression is small enough without one.
     pub(super) fn of(expression: &Hir) -> Option<Alphabet> {
         let mut sets = BTreeSet::new();
         collect(expression, &mut sets);
@@ -67,7 +67,7 @@ impl Alphabet {
         Some(Alphabet { runs: runs.into() })
     }
 
-    /// Bytes that it takes.
+    /// Returns the alphabet's memory size in bytes.
     pub(super) fn bytes(&self) -> usize {
         size_of_val(&*self.runs)
     }
@@ -77,7 +77,7 @@ impl Alphabet {
         self.runs.partition_point(|(start, _)| *start <= code) - 1
     }
 
-    /// A text with the stand-ins of its characters.
+    /// Returns the text with each character replaced by its stand-in.
     pub(super) fn text<'t>(&self, text: &'t str) -> Cow<'t, str> {
         if text.is_ascii() {
             return Cow::Borrowed(text);
@@ -92,7 +92,7 @@ impl Alphabet {
         Cow::Owned(text.chars().map(stand_in).collect())
     }
 
-    /// The expression that matches the stand-ins of what this one matches.
+    /// Rewrites `expression` to match the stand-ins of the characters that it matches.
     pub(super) fn expression(&self, expression: &Hir) -> Hir {
         let all = |parts: &[Hir]| -> Vec<Hir> {
             parts.iter().map(|part| self.expression(part)).collect()
@@ -133,7 +133,7 @@ fn width(code: u32) -> usize {
     WIDTHS.partition_point(|first| *first <= code) - 1
 }
 
-/// The range from one character to another.
+/// Converts an inclusive range of characters to a half-open range of non-ASCII code points.
 fn half_open(first: char, last: char) -> (u32, u32) {
     let end = match last {
         '\u{D7FF}' => AFTER_SURROGATES,

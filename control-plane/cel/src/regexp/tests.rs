@@ -1,4 +1,4 @@
-//! What expressions mean, what they may cost, and that a smaller alphabet changes no match.
+//! Tests the semantics and the cost limits of regular expressions, and that a reduced alphabet changes no match.
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -6,7 +6,7 @@ use proptest::test_runner::RngSeed;
 use super::*;
 
 #[test]
-fn means_what_go_means() {
+fn regular_expressions_match_as_in_go() {
     for (pattern, yes, no) in [
         (r"^\d+$", "12", "1٣"),
         (r"^[\w.-]+$", "a-b.c", "ä"),
@@ -37,7 +37,7 @@ fn means_what_go_means() {
 }
 
 #[test]
-fn problems_are_reported_in_gos_words() {
+fn syntax_errors_have_gos_messages() {
     for (pattern, words) in [
         ("(", "missing closing ): `(`"),
         ("a)", "unexpected ): `a)`"),
@@ -75,7 +75,7 @@ fn classes_of_unicode_may_be_repeated_as_often_as_in_go() {
 }
 
 #[test]
-fn what_would_take_too_much_time_or_memory_is_rejected() {
+fn patterns_that_need_too_much_time_or_memory_are_rejected() {
     for pattern in [
         "(a{1000}){1000}".to_owned(),
         ".{1000}".repeat(100),

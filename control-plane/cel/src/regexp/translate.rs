@@ -1,23 +1,24 @@
-//! From Go's syntax of regular expressions to that of the `regex` crate, which differs in small ways. Mistakes are reported in Go's
-//! words.
+//! Translates Go's regular expression syntax to that of the `regex` crate, which differs in small ways. Errors have Go's messages.
 
 use std::collections::HashSet;
 use std::str::Chars;
 
 use regex::escape;
 
-/// The most that a repetition may ask for, as in Go.
+/// The maximum count of a repetition, as in Go.
 const MAX_REPEAT: u32 = 1000;
 /// Steps that parsing takes for each byte, and for a class of Unicode such as `\pL`, which has hundreds of ranges.
 const STEPS_PER_BYTE: usize = 16;
 const STEPS_PER_NAMED_CLASS: usize = 20_000;
-/// Without regard to case, every character of a class is looked up: for one that may hold all of Unicode.
+/// The steps charged for case-folding a class that may contain all of Unicode. Case-insensitive matching looks up every character of a
+/// class.
 const STEPS_TO_FOLD_ALL: usize = 600_000;
 
-/// The translated expression, and the steps that parsing it takes.
+/// Returns the translated expression, and the steps that parsing it takes.
 ///
 /// # Errors
-/// Go's words.
+///
+/// Returns Go's error message for invalid syntax.
 pub(super) fn translate(pattern: &str) -> Result<(String, usize), String> {
     Translator::new(pattern).translate()
 }
@@ -27,9 +28,10 @@ struct Translator<'p> {
     rest: Chars<'p>,
     out: String,
     open: usize,
-    /// Whether there is something to repeat, and whether it is a repetition already, by its text.
+    /// The preceding element, which determines whether a repetition may follow: nothing, something repeatable, or a repetition with its
+    /// text.
     last: Last<'p>,
-    /// Named classes that there are.
+    /// The named classes that are already known to exist.
     known: HashSet<&'p str>,
     /// Whether the flag `i` has occurred.
     ignores_case: bool,
@@ -99,7 +101,7 @@ impl<'p> Translator<'p> {
         self.last = Last::Something;
     }
 
-    /// Counts what folding the case of a class takes.
+    /// Charges the steps for case-folding a class, if case may be ignored.
     fn may_fold(&mut self, steps: usize) {
         self.steps += usize::from(self.ignores_case) * steps;
     }
@@ -110,7 +112,7 @@ impl<'p> Translator<'p> {
         self.push(&escaped);
     }
 
-    /// A repetition whose operator takes `length` bytes at `here`.
+    /// Translates a repetition whose operator takes `length` bytes at `here`.
     fn repeat(&mut self, here: &'p str, length: usize, operator: &str) -> TranslateResult {
         let lazy = here[length..].starts_with('?');
         let text = &here[..length + usize::from(lazy)];
@@ -131,7 +133,7 @@ impl<'p> Translator<'p> {
         Ok(())
     }
 
-    /// `{2,3}`; anything else in braces is text.
+    /// Translates a counted repetition such as `{2,3}`. Anything else in braces is literal text.
     fn counted(&mut self, here: &'p str) -> TranslateResult {
         let inner = here[1..].split_once('}').map(|(inner, _)| inner);
         let Some((inner, (least, most))) = inner.and_then(|inner| Some((inner, bounds(inner)?)))
@@ -171,7 +173,7 @@ impl<'p> Translator<'p> {
         self.flags(here, flags)
     }
 
-    /// `(?i)`, `(?s-m:`. Go lets a flag occur twice, and takes none at all.
+    /// Translates a flag group such as `(?i)` or `(?s-m:`. Go allows a repeated flag, and a group without flags.
     fn flags(&mut self, here: &'p str, flags: &'p str) -> TranslateResult {
         let (mut on, mut off) = (String::new(), None::<String>);
         for (at, c) in flags.char_indices() {
@@ -232,7 +234,7 @@ impl<'p> Translator<'p> {
         Ok(())
     }
 
-    /// What an escape stands for that may also be in a class: one character, or a class of Unicode.
+    /// Translates an escape that may also appear in a class: a single character or a Unicode class.
     fn escaped(&mut self, here: &'p str, c: char) -> Result<String, String> {
         let invalid = |end: usize| problem("invalid escape sequence", &here[..end.min(here.len())]);
         match c {
@@ -304,7 +306,7 @@ impl<'p> Translator<'p> {
         Ok(translated)
     }
 
-    /// Whether there is a class of this name, which is used as shown.
+    /// Returns whether a class of this name exists, by parsing `used`, an expression that uses it.
     fn knows(&mut self, name: &'p str, used: &str) -> bool {
         let known = self.known.contains(name) || regex_syntax::parse(used).is_ok();
         if known {
@@ -358,7 +360,7 @@ impl<'p> Translator<'p> {
         }
     }
 
-    /// One character of a class, or a range of them.
+    /// Translates one character of a class, or a range of characters.
     fn range(&mut self, at: &'p str, c: char) -> TranslateResult {
         let low = self.class_character(at, c)?;
         self.out.push_str(&low);
@@ -394,7 +396,7 @@ impl<'p> Translator<'p> {
     }
 }
 
-/// One character, written so that it means itself everywhere.
+/// Writes a character so that it is literal both inside and outside a class.
 fn character(code: u32) -> String {
     format!("\\x{{{code:x}}}")
 }
@@ -404,7 +406,7 @@ fn code(text: &str) -> Option<u32> {
     u32::from_str_radix(text.strip_prefix("\\x{")?.strip_suffix('}')?, 16).ok()
 }
 
-/// Go's `\d`, `\s` and `\w` know ASCII only.
+/// Returns the explicit class for `\d`, `\s` or `\w` and whether it is negated. In Go these classes match only ASCII.
 fn perl_class(c: char) -> Option<(&'static str, bool)> {
     let inner = match c.to_ascii_lowercase() {
         'd' => "0-9",
@@ -415,7 +417,7 @@ fn perl_class(c: char) -> Option<(&'static str, bool)> {
     Some((inner, c.is_ascii_uppercase()))
 }
 
-/// `2`, `2,`, `2,3`.
+/// Parses the bounds of a counted repetition: `2`, `2,` or `2,3`.
 fn bounds(inner: &str) -> Option<(u32, Option<u32>)> {
     let number = |text: &str| {
         let digits = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());

@@ -1,4 +1,4 @@
-//! When values are equal, and which comes first. Numbers of all three types are compared by what they are worth.
+//! Equality and ordering of values. Numbers of all three types are compared by numeric value.
 
 use std::cmp::Ordering;
 
@@ -8,7 +8,7 @@ use crate::cost_tracker::CostTracker;
 use crate::error::Error;
 use crate::schema::{ListKind, Shape, property};
 
-/// `a == b`. Values of different types are unequal; those of libraries can only be compared with their like.
+/// Evaluates `a == b`. Values of different types are unequal, and library values can be compared only with their own type.
 pub(crate) fn equal(
     a: &Value<'_>,
     b: &Value<'_>,
@@ -133,7 +133,7 @@ fn maps_equal(a: &Map<'_>, b: &Map<'_>, tracker: &mut CostTracker) -> Result<boo
     Ok(true)
 }
 
-/// Whether a list holds the value. Items that cannot be compared with it are others.
+/// Returns whether a list contains the value. Items that cannot be compared with it count as unequal.
 pub(crate) fn in_list(
     value: &Value<'_>,
     list: &List<'_>,
@@ -153,7 +153,7 @@ pub(crate) fn in_list(
     Ok(false)
 }
 
-/// How two numbers compare; none where one is no number, or not a number at all.
+/// Compares two numbers. Returns `None` if either value is not numeric or is NaN.
 fn numbers(a: &Value<'_>, b: &Value<'_>) -> Option<Ordering> {
     match (a, b) {
         (Value::Int(a), Value::Int(b)) => Some(a.cmp(b)),
@@ -181,7 +181,7 @@ fn double_with_whole(a: f64, b: i128) -> Option<Ordering> {
     }))
 }
 
-/// Which of two values comes first.
+/// Returns the ordering of two values.
 pub(crate) fn compare(a: &Value<'_>, b: &Value<'_>) -> Result<Ordering, Error> {
     Ok(match (a, b) {
         (Value::Bool(a), Value::Bool(b)) => a.cmp(b),

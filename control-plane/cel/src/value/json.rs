@@ -1,4 +1,4 @@
-//! From JSON to values, by the schema where there is one, and back.
+//! Converts JSON to values, using the schema if there is one, and values back to JSON.
 
 use std::sync::Arc;
 
@@ -66,7 +66,7 @@ fn typed<'v>(json: &'v Json, schema: &'v dyn Schema) -> Result<Value<'v>, Error>
     })
 }
 
-/// A text whose format makes it something else.
+/// Parses a string whose schema `format` gives it another type.
 fn formatted<'v>(shape: Shape<'_>, text: &str) -> Result<Value<'v>, Error> {
     let wrong = |what: &str| Err(Error::from(format!("Invalid {what} {text}")));
     match shape {
@@ -112,14 +112,14 @@ fn unexpected(shape: Shape<'_>, json: &Json) -> Error {
 }
 
 impl Value<'_> {
-    /// The value as JSON, for what a mutation writes. An error for what has no form there.
+    /// Converts the value to JSON, for the result of a mutation. Fails for values that have no JSON form.
     pub fn to_json(&self) -> Result<Json, Error> {
         json_of(self, &mut CostTracker::new(u64::MAX))
     }
 }
 
 impl Value<'_> {
-    /// Whether what a mutation writes is of the types that belong to its fields: `Object{spec: Object.spec{…}}`.
+    /// Checks that each message in a mutation's result has the type name that belongs to its field, as in `Object{spec: Object.spec{…}}`.
     pub fn check_message_names(&self) -> Result<(), String> {
         let (mut wrong, mut tracker) = (Vec::new(), CostTracker::new(u64::MAX));
         match self {
@@ -178,10 +178,10 @@ fn check_names(value: &Value<'_>, path: &str, wrong: &mut Vec<String>, tracker: 
     }
 }
 
-/// A value of JSON takes memory: half a million of them are enough.
+/// The steps charged for each JSON value that is built, for its memory. This allows half a million values.
 const STEPS_FOR_JSON: usize = 40;
 
-/// Counts what is about to be copied.
+/// Charges the tracker for JSON that is about to be copied.
 fn count(json: &Json, tracker: &mut CostTracker) -> Result<(), Error> {
     tracker.step(STEPS_FOR_JSON)?;
     match json {
@@ -258,7 +258,7 @@ fn json_of(value: &Value<'_>, tracker: &mut CostTracker) -> Result<Json, Error> 
     })
 }
 
-/// A text that lives as long as it is used.
+/// Wraps a reference-counted string without copying it.
 impl From<Arc<str>> for Text<'_> {
     fn from(text: Arc<str>) -> Self {
         Text::Shared(text)

@@ -1,4 +1,4 @@
-//! Lists: of JSON, read item by item, or made by an expression.
+//! List values: JSON arrays that are converted item by item, or lists that an expression built.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub enum List<'v> {
     Owned(Arc<OwnedList<'v>>),
 }
 
-/// A list that an expression made. It keeps the schema of the list that it grew from, which says what `+` and `==` mean.
+/// A list that an expression built. It keeps the schema of the list from which it derives, which determines the meaning of `+` and `==`.
 pub struct OwnedList<'v> {
     pub(crate) values: Vec<Value<'v>>,
     pub(crate) schema: Option<&'v dyn Schema>,
@@ -85,7 +85,7 @@ impl<'v> List<'v> {
         }
     }
 
-    /// What `x-kubernetes-list-type` says.
+    /// Returns the list's `x-kubernetes-list-type`.
     pub(crate) fn kind(&self) -> ListKind<'v> {
         match self.schema().map(|schema| schema.shape()) {
             Some(Shape::List(_, kind)) => kind,

@@ -1,4 +1,4 @@
-//! Maps and objects: of JSON, read field by field, or made by an expression.
+//! Map and object values: JSON objects that are converted field by field, or maps that an expression built.
 
 use std::fmt;
 use std::ops::Deref;
@@ -23,11 +23,11 @@ pub enum Map<'v> {
 
 pub(crate) type OwnedMap<'v> = IndexMap<Key, Value<'v>>;
 
-/// What a map holds that an expression made.
+/// The entries of a map that an expression built.
 pub struct Entries<'v> {
     entries: OwnedMap<'v>,
     pub(crate) depth: u32,
-    /// What stands at every other key.
+    /// The value returned for every key that has no entry.
     default: Option<Value<'v>>,
 }
 
@@ -61,7 +61,7 @@ impl<'v> From<OwnedMap<'v>> for Map<'v> {
 pub enum Key {
     Bool(bool),
     Int(i64),
-    /// Beyond the largest `int`.
+    /// An unsigned key that is larger than the largest `int`.
     Uint(u64),
     String(Arc<str>),
 }
@@ -111,7 +111,7 @@ impl<'v> Map<'v> {
         }))
     }
 
-    /// The operator `in`, for which a default does not count.
+    /// Implements the operator `in`, which ignores the map's default value.
     pub(crate) fn contains(&self, key: &Value<'_>) -> Result<bool, Error> {
         match self {
             Map::Json(..) => Ok(self.get(key)?.is_some()),
@@ -130,7 +130,7 @@ impl<'v> Map<'v> {
         self.len() == 0
     }
 
-    /// The value at a key. Fields of an object are asked for as expressions spell them, and are absent where they are null.
+    /// Returns the value at a key. Fields of an object are looked up by their escaped names, and count as absent if they are null.
     pub(crate) fn get(&self, key: &Value<'_>) -> Result<Option<Value<'v>>, Error> {
         match (self, key) {
             (Map::Json(..), Value::String(text)) => self.field(text),

@@ -3,7 +3,7 @@
 use super::{Library, Value, duration_text};
 use crate::error::Error;
 
-/// The text of a single value. An error for those that have none.
+/// Formats a scalar value as text. Fails for values that have no text form.
 pub(crate) fn display(value: &Value<'_>) -> Result<String, Error> {
     Ok(match value {
         Value::Null => "null".to_owned(),
@@ -24,7 +24,7 @@ pub(crate) fn display(value: &Value<'_>) -> Result<String, Error> {
     })
 }
 
-/// A key that is not there, for a message.
+/// Returns the "no such key" error for a missing key.
 pub(crate) fn no_such_key(key: &Value<'_>) -> Error {
     match display(key) {
         Ok(text) => format!("no such key: {text}").into(),

@@ -1,4 +1,4 @@
-//! Points in time and lengths of time, with the texts that Go reads and writes.
+//! Timestamps and durations, in the text formats that Go parses and prints.
 
 use std::fmt;
 use std::sync::LazyLock;
@@ -14,7 +14,7 @@ const SECONDS: std::ops::RangeInclusive<i64> = -62_135_596_800..=253_402_300_799
 const SECOND: i128 = 1_000_000_000;
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
-/// The names of time zones, from within the program.
+/// The time zone database that is bundled in the binary.
 static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
 
 /// A point in time, with the offset that it was written with.
@@ -22,7 +22,7 @@ static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundl
 pub struct Timestamp {
     seconds: i64,
     nanoseconds: u32,
-    /// East of Greenwich, in seconds.
+    /// The UTC offset, in seconds east of Greenwich.
     offset: i32,
 }
 
@@ -76,7 +76,7 @@ impl Timestamp {
         Timestamp::of_local(parse_day(date)?.to_datetime(time), nanoseconds, offset)
     }
 
-    /// Reads a date as its midnight.
+    /// Parses a date as the timestamp of its midnight.
     pub(crate) fn parse_date(text: &str) -> Option<Timestamp> {
         Timestamp::of_local(parse_day(text)?.at(0, 0, 0, 0), 0, 0)
     }
@@ -175,7 +175,7 @@ impl fmt::Display for Timestamp {
     }
 }
 
-/// Digits of a fixed count.
+/// Parses a number that has exactly `digits` digits.
 fn number(text: &str, digits: usize) -> Option<i32> {
     let plain = text.len() == digits && text.bytes().all(|byte| byte.is_ascii_digit());
     plain.then(|| text.parse().ok()).flatten()
@@ -192,12 +192,12 @@ fn parse_day(text: &str) -> Option<jiff::civil::Date> {
     .ok()
 }
 
-/// Reads `1h30m`, `-1.5s`, `0`. In nanoseconds.
+/// Parses a duration such as `1h30m`, `-1.5s` or `0` into nanoseconds.
 pub(crate) fn parse_duration(text: &str) -> Option<i64> {
     i64::try_from(component_helpers::parse_duration(text).ok()?.as_nanos()).ok()
 }
 
-/// Reads what `format: duration` allows. In nanoseconds.
+/// Parses a duration in any form that `format: duration` allows into nanoseconds.
 pub(crate) fn parse_worded_duration(text: &str) -> Option<i64> {
     i64::try_from(component_helpers::parse_strfmt_duration(text)?.as_nanos()).ok()
 }

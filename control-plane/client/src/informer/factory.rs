@@ -18,7 +18,7 @@ use crate::panics::Panics;
 
 const FIX: &str = "it is retried automatically; if this lasts, report the bug with the log";
 
-/// The path of an immutable field, and the value that an informer's objects have there.
+/// An informer's filter: the path of an immutable field, and the value that objects must have there.
 pub(super) type Filter = (&'static [&'static str], &'static str);
 
 type Subject = (TypeId, Option<Filter>);
@@ -47,7 +47,7 @@ impl Informers {
         }
     }
 
-    /// What is wrong with the informers, by kind.
+    /// Returns the health checks of the informers, by kind.
     pub fn health(&self) -> &Health {
         &self.health
     }
@@ -56,12 +56,12 @@ impl Informers {
         self.start(None)
     }
 
-    /// Only the objects of that name, in all namespaces: the others are neither parsed nor kept.
+    /// Returns an informer of only the objects with this name, in all namespaces. Other objects are neither parsed nor kept.
     pub fn named<K: Kind>(&self, name: &'static str) -> Informer<K> {
         self.start(Some((&["metadata", "name"], name)))
     }
 
-    /// Only the Secrets of that type.
+    /// Returns an informer of only the Secrets of this type.
     pub fn secrets(&self, secret_type: &'static str) -> Informer<Secret> {
         self.start(Some((&["type"], secret_type)))
     }
@@ -83,7 +83,7 @@ impl Informers {
             .clone()
     }
 
-    /// Waits until everything that existed at the start is here, for every informer that was asked for so far.
+    /// Waits until every informer that was requested so far has received its initial list.
     pub async fn wait_synced(&self) {
         let all = self.synced.lock().clone();
         for mut synced in all {

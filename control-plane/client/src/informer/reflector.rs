@@ -18,15 +18,17 @@ use super::{Callback, Change, Informer, ObjectKey, PARSED_ON_DEMAND};
 use crate::backend::{Backend, RawEvent};
 use crate::client::Kind;
 
-/// An unused object stays parsed for once to twice as long.
+/// The interval at which unused parsed objects expire. An object stays parsed for between one and two intervals.
 const EXPIRY: Duration = Duration::from_secs(10);
-/// Events after which other tasks get a turn. Many, so that an informer does not fall behind those who cause its work.
+/// The number of events after which the informer yields to other tasks. It is large, so that an informer does not fall behind the writers
+/// that cause its work.
 const TURN: usize = 4096;
-/// The same in the first list. Few, so that handlers are added early: each replays what has come.
+/// The number of events after which the informer yields during its initial list. It is small, so that handlers are added early, because
+/// each one replays the objects received so far.
 const FIRST_TURN: usize = 64;
 
 impl<K: Kind> Informer<K> {
-    /// Runs until it is aborted.
+    /// Keeps the informer current from its watch until the task is aborted.
     pub(super) async fn run(self, backend: Arc<dyn Backend>, only: Option<Filter>, check: Check) {
         let _end = ClearCallbacksOnDrop(self.clone());
         let watch = || self.clone().watch(backend.clone(), only);
@@ -71,7 +73,7 @@ impl<K: Kind> Informer<K> {
         Err(Status::service_unavailable("the informer's watch ended"))
     }
 
-    /// Returns the object's key, unless it cannot be parsed.
+    /// Applies an added or updated object. Returns its key, or `None` if it cannot be parsed.
     pub(super) fn apply(&self, json: Bytes) -> Option<ObjectKey> {
         let failed = |error: &serde_json::Error| {
             let key = ObjectKey::of_json(&json);
@@ -125,7 +127,7 @@ impl<K: Kind> Informer<K> {
         self.0.panics.forget(K::KIND, key);
     }
 
-    /// A version that is about to be replaced.
+    /// Returns the parsed object of an entry that is about to be replaced, and removes it from the cache of parsed objects.
     fn take(&self, entry: &Entry) -> Arc<K> {
         let object = self.object(entry);
         self.0.parsed.lock().remove(entry.serial);
@@ -145,8 +147,8 @@ fn matches(json: &[u8], (path, value): Filter) -> bool {
     scan::find(json, path).and_then(scan::text).as_deref() == Some(value)
 }
 
-/// Forgets the callbacks when the stream ends: they hold those whom they serve, and these hold informers, so that neither
-/// would ever be dropped.
+/// Drops an informer's callbacks when its watch ends. The callbacks hold their controllers, which hold informers, so the reference cycle
+/// would otherwise never be freed.
 struct ClearCallbacksOnDrop<K>(Informer<K>);
 
 impl<K> Drop for ClearCallbacksOnDrop<K> {

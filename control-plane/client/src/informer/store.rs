@@ -14,12 +14,12 @@ use crate::label_index::{Label, LabelIndex, LabelInterner, shrink};
 
 pub(super) type AnyArc = Arc<dyn Any + Send + Sync>;
 
-/// What is known of every object without parsing it.
+/// The metadata that an informer keeps for every object, readable without parsing the object.
 #[derive(Debug, PartialEq, Eq)]
 pub struct PartialMetadata {
     pub key: Arc<ObjectKey>,
     pub uid: Box<str>,
-    /// The uid of the owner that manages it.
+    /// The UID of the object's controlling owner.
     pub controller: Option<Box<str>>,
     pub labels: Arc<Labels>,
 }
@@ -32,7 +32,7 @@ fn controller(meta: &ObjectMeta) -> Option<&str> {
 }
 
 impl PartialMetadata {
-    /// For an object that comes from no informer.
+    /// Builds the partial metadata of an object that does not come from an informer.
     pub fn of(meta: &ObjectMeta) -> Arc<Self> {
         Self::with_labels(meta, Arc::new(meta.labels.clone().unwrap_or_default()))
     }
@@ -55,13 +55,13 @@ impl PartialMetadata {
 
 /// One version of one object.
 pub(super) struct Entry {
-    /// Unique among all versions of all objects of the store.
+    /// A serial number that is unique among all versions of all objects in the store.
     pub serial: u64,
     slot: Slot,
     pub metadata: Arc<PartialMetadata>,
-    /// The watch cache's own buffer.
+    /// The object's JSON, which shares the watch cache's buffer.
     pub json: Bytes,
-    /// For kinds that stay parsed.
+    /// The parsed object, for kinds that stay parsed.
     pub parsed: Option<AnyArc>,
     pub summary: OnceLock<AnyArc>,
 }
@@ -163,7 +163,7 @@ impl Store {
         entry
     }
 
-    /// The entry must be in no named index any more.
+    /// Removes an entry, which must already have been removed from all named indexes.
     pub fn remove(&mut self, entry: &Entry) {
         self.unlink(entry);
         self.slots[entry.slot as usize] = None;

@@ -1,4 +1,4 @@
-//! What a frequent reader needs of each object, kept beside its bytes, so that reading parses nothing.
+//! Summaries: the facts that a frequent reader needs about each object, kept beside its bytes so that reading parses nothing.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ impl<S: Summary> Summaries<S> {
         Self(informer)
     }
 
-    /// For the whole objects.
+    /// Returns the underlying informer, for access to the whole objects.
     pub fn informer(&self) -> &Informer<S::Of> {
         &self.0
     }

@@ -1,4 +1,4 @@
-//! What informers keep, and how much they parse.
+//! Tests what informers keep in memory, and how much they parse.
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::json;
@@ -6,7 +6,7 @@ use serde_json::json;
 use super::*;
 
 #[tokio::test]
-async fn callbacks_are_dropped_with_the_streams() {
+async fn informer_callbacks_are_dropped_when_the_watches_stop() {
     let informers = Informers::new(Arc::new(crate::fake::Calls::default()));
     let listener = Arc::new(informers.get::<Node>());
     let known = Arc::downgrade(&listener);
@@ -34,7 +34,7 @@ fn informer() -> Informer<Pod> {
     )))
 }
 
-/// A tenth of what the cache holds.
+/// Returns the JSON of a pod, padded to a tenth of the size of the cache of parsed objects.
 fn pod(name: usize, app: usize) -> bytes::Bytes {
     let owner = json!({"apiVersion": "v1", "kind": "K", "name": "o", "uid": app.to_string()});
     let metadata = json!({"namespace": "ns", "name": name.to_string(), "labels": {"app": app.to_string()}, "ownerReferences": [owner]});
@@ -43,7 +43,7 @@ fn pod(name: usize, app: usize) -> bytes::Bytes {
 }
 
 #[test]
-fn few_pods_stay_parsed_and_summaries_need_none() {
+fn few_pods_stay_parsed_and_summaries_need_no_parsing() {
     let pods = informer();
     let names = Summaries::<Name>::new(pods.clone());
     let seen = Arc::new(Mutex::new(Vec::new()));
@@ -110,7 +110,7 @@ fn indexes_and_handlers_get_the_old_version_of_a_pod_that_was_not_parsed_any_mor
 }
 
 #[test]
-fn an_object_that_cannot_be_decoded_fails_the_check_until_it_is_fixed_or_gone() {
+fn an_undecodable_object_fails_the_health_check_until_it_is_fixed_or_deleted() {
     let health = health::Health::default();
     let pods = Informer::<Pod>::new(Arc::new(Panics::new(health.check("test", ""))));
     let broken = json!({"metadata": {"namespace": "ns", "name": "1"}, "spec": 1}).to_string();

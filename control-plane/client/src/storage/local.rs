@@ -1,4 +1,4 @@
-//! What the API says about the built-in local volumes: which node has one, and what agents report on their Node.
+//! The built-in local volumes as the API shows them: which node has a volume, and what agents report on their Node.
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 
@@ -9,9 +9,9 @@ use crate::ObjectKey;
 pub const DRIVER: &str = "local.xebec.io";
 /// The label by which a volume names its node.
 pub const HOSTNAME: &str = "kubernetes.io/hostname";
-/// On a Node: how many bytes new volumes may take.
+/// A Node annotation with the number of bytes that are available for new volumes.
 pub const CAPACITY: &str = "local.xebec.io/room";
-/// On a Node: the volumes that a pod has had, as `HANDLE=NAMESPACE/CLAIM`, joined by commas.
+/// A Node annotation that lists the volumes that a pod has used, as comma-separated `HANDLE=NAMESPACE/CLAIM`.
 pub const USED: &str = "local.xebec.io/used-volumes";
 /// On a Node: the deleted volumes that it keeps, as `NAMESPACE/CLAIM/UID=UNTIL`, joined by commas.
 pub const KEPT: &str = "local.xebec.io/kept-volumes";
@@ -34,12 +34,12 @@ fn entries<'a>(node: &'a Node, name: &'a str) -> impl Iterator<Item = (&'a str, 
     all.split(',').filter_map(|entry| entry.split_once('='))
 }
 
-/// Whether the node has that volume, and a pod has had it.
+/// Returns whether the node has the volume `handle` and a pod has used it.
 pub fn has_used(node: &Node, handle: &str) -> bool {
     entries(node, USED).any(|(known, _)| known == handle)
 }
 
-/// Until when the node keeps the deleted volume of the claim with that UID, in RFC 3339.
+/// Returns the time, in RFC 3339, until which the node keeps the deleted volume of the claim with this UID.
 pub fn kept_until<'a>(node: &'a Node, uid: &str) -> Option<&'a str> {
     let found = entries(node, KEPT).filter(|(claim, _)| claim.rsplit('/').next() == Some(uid));
     found.map(|(_, until)| until).max()

@@ -29,7 +29,7 @@ pub fn claim_keys(pod: &Pod) -> Vec<String> {
     claim_names(pod).map(key).collect()
 }
 
-/// Whether the claim was made for this very pod, as that of a generic ephemeral volume has to be.
+/// Returns whether the claim was created for this pod, as the claim of a generic ephemeral volume must be.
 pub fn is_made_for(claim: &PersistentVolumeClaim, pod: &Pod) -> bool {
     let owners = claim.metadata.owner_references.iter().flatten();
     let mut controllers = owners.filter(|owner| owner.controller == Some(true));

@@ -1,4 +1,4 @@
-//! Which volumes suit a claim, and why one does not.
+//! Finds the volumes that match a claim, and explains why a volume does not.
 
 use std::borrow::Borrow;
 
@@ -10,7 +10,7 @@ use super::{capacity, claim_class, claim_ref, is_reserved, requested, volume_cla
 
 const FILESYSTEM: &str = "Filesystem";
 
-/// Why a volume does not suit a claim, in upstream's words.
+/// The reason why a volume does not match a claim, with upstream's message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VolumeMismatch<'a> {
     #[error("the volume is marked for deletion {0:?}")]
@@ -30,14 +30,14 @@ pub enum VolumeMismatch<'a> {
 /// The volumes that a claim may be bound to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MatchingVolumes<V> {
-    /// A volume is kept for the claim: this one and no other.
+    /// A volume is reserved for the claim, which may bind to no other.
     Reserved(V),
-    /// Volumes that nobody has, the smallest first.
+    /// The matching unclaimed volumes, smallest first.
     Free(Vec<V>),
 }
 
 impl<V> MatchingVolumes<V> {
-    /// The best first.
+    /// Returns the candidate volumes, best first.
     pub fn candidates(&self) -> &[V] {
         match self {
             Self::Reserved(volume) => std::slice::from_ref(volume),
@@ -46,10 +46,11 @@ impl<V> MatchingVolumes<V> {
     }
 }
 
-/// Whether the claim could be bound to the volume that it names, if nobody has it.
+/// Checks whether the claim could be bound to the volume that it names, assuming that the volume is unclaimed.
 ///
 /// # Errors
-/// The first thing that does not suit.
+///
+/// Returns the first mismatch.
 pub fn fit<'a>(
     volume: &'a PersistentVolume,
     claim: &PersistentVolumeClaim,
@@ -58,7 +59,7 @@ pub fn fit<'a>(
     found.map_or(Ok(()), Err)
 }
 
-/// Looks through all volumes for those that suit the claim, wherever they can be used.
+/// Finds the volumes that match the claim, regardless of their node affinity.
 pub fn suitable<V: Borrow<PersistentVolume>>(
     claim: &PersistentVolumeClaim,
     volumes: impl IntoIterator<Item = V>,
@@ -89,7 +90,7 @@ pub fn suitable<V: Borrow<PersistentVolume>>(
     MatchingVolumes::Free(free.into_iter().map(|(_, volume)| volume).collect())
 }
 
-/// What a claim asks of a volume, read once for many of them.
+/// A claim's requirements, parsed once for matching against many volumes.
 struct ClaimRequest<'a> {
     claim: &'a PersistentVolumeClaim,
     storage: Quantity,
@@ -101,7 +102,8 @@ impl<'a> ClaimRequest<'a> {
         Self { claim, storage }
     }
 
-    /// Whether nobody has the volume and all of it suits. Only volumes that say so are free: others are about to change.
+    /// Returns whether the volume is unclaimed and meets all requirements. Only volumes in the phase `Available` count, because others are
+    /// about to change.
     fn matches_available(&self, volume: &PersistentVolume) -> bool {
         let spec = self.claim.spec.as_ref();
         let selector = spec.and_then(|s| s.selector.as_ref());
@@ -151,7 +153,7 @@ impl<'a> ClaimRequest<'a> {
     }
 }
 
-/// Whether both are file systems, or both devices.
+/// Returns whether the volume and the claim have the same volume mode: both file systems or both block devices.
 pub fn is_of_same_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let offered = volume.spec.as_ref().and_then(|s| s.volume_mode.as_deref());
     let asked = claim.spec.as_ref().and_then(|s| s.volume_mode.as_deref());

@@ -1,4 +1,4 @@
-//! Tables of claims, volumes and what comes of them.
+//! Table-driven tests of matching and binding claims and volumes.
 
 use serde_json::{Value, json};
 
@@ -11,7 +11,7 @@ fn claim(spec: Value) -> PersistentVolumeClaim {
     serde_json::from_value(claim).expect("a claim")
 }
 
-/// A free volume of 10Gi for one node at a time, with changes.
+/// Returns an available ReadWriteOnce volume of 10Gi, with `change` merged into it.
 fn volume(name: &str, change: Value) -> PersistentVolume {
     let mut volume = json!({"metadata": {"name": name}, "status": {"phase": "Available"},
         "spec": {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "10Gi"}}});
@@ -19,7 +19,7 @@ fn volume(name: &str, change: Value) -> PersistentVolume {
     serde_json::from_value(volume).expect("a volume")
 }
 
-/// The volumes that suit, the best first, as `free` or `reserved`.
+/// Returns the names of the matching volumes, best first, labelled as `free` or `reserved`.
 fn suits(claim: &PersistentVolumeClaim, volumes: &[PersistentVolume]) -> String {
     let suitable = suitable(claim, volumes);
     let names = suitable.candidates().iter();
@@ -32,7 +32,7 @@ fn suits(claim: &PersistentVolumeClaim, volumes: &[PersistentVolume]) -> String 
 }
 
 #[test]
-fn the_smallest_volume_that_suits_comes_first() {
+fn the_smallest_matching_volume_comes_first() {
     let sized = |name, size: &str| volume(name, json!({"spec": {"capacity": {"storage": size}}}));
     let all = [
         sized("large", "900E"),
@@ -48,7 +48,7 @@ fn the_smallest_volume_that_suits_comes_first() {
 }
 
 #[test]
-fn a_volume_suits_in_every_respect_or_not_at_all() {
+fn a_volume_matches_a_claim_only_if_it_meets_every_requirement() {
     let check = |asked: Value, offered: Value, expect: Option<&str>| {
         let (claim, volume) = (claim(asked.clone()), volume("v", offered.clone()));
         let misfit = fit(&volume, &claim).err().map(|m| m.to_string());
@@ -101,7 +101,7 @@ fn a_volume_suits_in_every_respect_or_not_at_all() {
 }
 
 #[test]
-fn selectors_and_phases_count_for_free_volumes() {
+fn a_free_volume_must_be_available_and_match_the_claims_selector() {
     let labelled = volume("labelled", json!({"metadata": {"labels": {"disk": "ssd"}}}));
     let phase = |name, phase: &str| volume(name, json!({"status": {"phase": phase}}));
     let all = [
@@ -123,7 +123,7 @@ fn selectors_and_phases_count_for_free_volumes() {
 }
 
 #[test]
-fn a_volume_that_is_kept_for_the_claim_goes_before_all_others() {
+fn a_volume_reserved_for_the_claim_takes_precedence() {
     let kept = |name, reference: Value| volume(name, json!({"spec": {"claimRef": reference}}));
     let free = || volume("free", json!({"spec": {"capacity": {"storage": "5Gi"}}}));
     let check = |volumes: &[PersistentVolume], expect: &str| {
@@ -147,7 +147,7 @@ fn a_volume_that_is_kept_for_the_claim_goes_before_all_others() {
 }
 
 #[test]
-fn a_volume_is_there_for_the_nodes_that_it_names() {
+fn a_volume_is_reachable_from_the_nodes_that_its_affinity_selects() {
     let check = |affinity: Value, expect: bool| {
         let volume = volume("v", json!({"spec": {"nodeAffinity": affinity.clone()}}));
         let labels = [("zone", "a"), ("kubernetes.io/hostname", "n1")];
@@ -165,7 +165,7 @@ fn a_volume_is_there_for_the_nodes_that_it_names() {
 }
 
 #[test]
-fn binding_says_who_wanted_it() {
+fn binding_sets_bound_by_controller_only_if_no_user_reserved_the_volume() {
     let claim = claim(json!({}));
     let free = bind(&volume("v", json!({})), &claim).expect("a change");
     let reference = claim_ref(&free).expect("a reference");
@@ -181,7 +181,7 @@ fn binding_says_who_wanted_it() {
 }
 
 #[test]
-fn the_old_annotation_names_the_class() {
+fn the_beta_annotation_names_the_storage_class() {
     let mut claim = claim(json!({"storageClassName": "new"}));
     assert_eq!(claim_class(&claim), Some("new"));
     let annotations = [(BETA_STORAGE_CLASS.to_owned(), "old".to_owned())];

@@ -1,7 +1,7 @@
-//! How many replicas a metric asks for. Pure; the arithmetic and its words are those of Kubernetes' autoscaler.
+//! Calculates the number of replicas that a metric proposes. Pure. The arithmetic and the messages are those of Kubernetes' autoscaler.
 //!
-//! Amounts are in thousandths. Pods that are not measured, or not ready, never turn a decision around: they count as idle when there
-//! should be more pods, and as busy when there should be fewer.
+//! Amounts are in thousandths. Pods without metrics, and unready pods, never reverse a decision: they count as idle when scaling up, and as
+//! busy when scaling down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use crate::support::{Meta, condition, is_ready, phase};
 
-/// What a pod was measured at.
+/// One metric sample of a pod.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct PodMetric {
     pub(super) value: i64,
@@ -22,10 +22,10 @@ pub(super) struct PodMetric {
     pub(super) window: SignedDuration,
 }
 
-/// By pod name.
+/// The metric samples of pods, by pod name.
 pub(super) type PodMetricsInfo = BTreeMap<String, PodMetric>;
 
-/// How far a measured value may be off its target before anything is done, as a share.
+/// The fractions by which a measured value may deviate from its target before the autoscaler acts.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Tolerances {
     pub(super) down: f64,
@@ -38,17 +38,17 @@ impl Tolerances {
     }
 }
 
-/// What is needed to evaluate any metric.
+/// The inputs that the replica calculation needs for any metric.
 #[derive(Clone, Copy)]
 pub(super) struct ReplicaCalculator<'a> {
-    /// All that the target's selector selects.
+    /// All pods that the target's selector matches.
     pub(super) pods: &'a [Arc<Pod>],
-    /// Replicas that the target asks for now.
+    /// The target's current desired number of replicas.
     pub(super) replicas: i32,
     pub(super) tolerances: Tolerances,
-    /// After its start a pod's processor use may say nothing for so long.
+    /// The period after a pod's start during which its CPU usage may be unrepresentative.
     pub(super) cpu_initialization: SignedDuration,
-    /// A pod that was not ready since this long after its start never was.
+    /// The initial readiness delay. A pod that has been unready since within this time of its start counts as never having been ready.
     pub(super) initial_readiness: SignedDuration,
     pub(super) now: Timestamp,
 }
@@ -57,7 +57,7 @@ pub(super) struct ReplicaCalculator<'a> {
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Average {
     ratio: f64,
-    /// Percent of what was asked for, where that is the target.
+    /// The usage as a percentage of the pods' requests, if the target is a utilization.
     pub(super) utilization: i32,
     pub(super) value: i64,
 }
@@ -72,7 +72,7 @@ struct Groups<'a> {
 
 const NO_PODS: &str = "no pods returned by selector while calculating replica count";
 
-/// The replicas that bring `resource` to a share of what the pods ask for, in percent.
+/// Returns the replicas that bring the usage of `resource` to `target` percent of the pods' requests, and the current average.
 pub(super) fn by_utilization(
     calculator: &ReplicaCalculator,
     samples: PodMetricsInfo,
@@ -112,7 +112,7 @@ pub(super) fn by_average(
     propose(calculator, samples, is_cpu, &measure, &|_| target)
 }
 
-/// The replicas that bring a value that belongs to all pods together to a target.
+/// Returns the replicas that bring a total value, shared by all pods, to `target`.
 pub(super) fn by_value(
     calculator: &ReplicaCalculator,
     value: i64,
@@ -133,8 +133,8 @@ pub(super) fn by_value(
     Ok(rounded_up(ratio * ready as f64))
 }
 
-/// The replicas among which a value is shared out so that each has the target, and what each has now. `running` is how many there
-/// are.
+/// Returns the replicas at which each one's share of `value` equals `target`, and the current share per replica. `running` is the current
+/// number of replicas.
 pub(super) fn by_share(
     calculator: &ReplicaCalculator,
     running: i32,
@@ -151,7 +151,7 @@ pub(super) fn by_share(
     (replicas, share as i64)
 }
 
-/// As many whole replicas as there can be: what is too large is held at the largest number, what is none is 0.
+/// Rounds a replica count up. Values that are too large saturate, and NaN becomes 0.
 fn rounded_up(replicas: f64) -> i32 {
     replicas.ceil() as i32
 }
@@ -234,7 +234,7 @@ fn group<'a>(
     groups
 }
 
-/// Whether a pod's processor use is that of its work, and not of its start.
+/// Returns whether a pod's CPU sample reflects its steady load rather than its startup.
 fn is_sample_valid(calculator: &ReplicaCalculator, pod: &Pod, sample: &PodMetric) -> bool {
     let started = pod.status.as_ref().and_then(|s| s.start_time.as_ref());
     let (Some(ready), Some(started)) = (condition(pod, "Ready"), started) else {
@@ -248,7 +248,7 @@ fn is_sample_valid(calculator: &ReplicaCalculator, pod: &Pod, sample: &PodMetric
     ready.status != "False" || changed.duration_since(started.0) >= calculator.initial_readiness
 }
 
-/// What others measured or asked for may be as large as a number can be.
+/// Sums values with saturation, because external measurements and requests may be arbitrarily large.
 pub(super) fn total(values: impl IntoIterator<Item = i64>) -> i64 {
     values.into_iter().fold(0, i64::saturating_add)
 }
@@ -278,7 +278,7 @@ fn utilization(
     })
 }
 
-/// What each pod asks for of a resource, or what one of its containers does.
+/// Returns each pod's request for a resource, or the request of one named container in each pod.
 fn requests<'a>(
     pods: &'a [Arc<Pod>],
     container: &str,

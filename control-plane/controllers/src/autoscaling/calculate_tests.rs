@@ -1,4 +1,4 @@
-//! Pods, what they were measured at, and the replicas that follow.
+//! Tests the replica counts that are calculated from pods and their metric samples.
 
 use serde_json::json;
 
@@ -8,7 +8,7 @@ fn now() -> Timestamp {
     "2026-01-01T12:00:00Z".parse().expect("a time")
 }
 
-/// A running pod that asks for one processor. `state` is its readiness or its phase.
+/// Returns a running pod that requests one CPU. `state` is its readiness or its phase.
 fn pod(name: usize, state: &str) -> Arc<Pod> {
     let (phase, ready) = match state {
         "ready" => ("Running", "True"),
@@ -48,7 +48,7 @@ fn calculator(pods: &[Arc<Pod>], replicas: i32) -> ReplicaCalculator<'_> {
 }
 
 #[test]
-fn replicas_follow_the_share_of_what_is_asked_for() {
+fn replicas_follow_the_utilization_of_requests() {
     // Pods, measured millicores of the first of them, target in percent; replicas, percent measured.
     for (pods, values, target, expect) in [
         (&["ready"; 3][..], &[300, 500, 700][..], 30, (5, 50)),
@@ -95,7 +95,7 @@ fn replicas_follow_the_share_of_what_is_asked_for() {
 }
 
 #[test]
-fn replicas_follow_an_average() {
+fn replicas_follow_an_average_value_target() {
     for (pods, values, target, expect) in [
         (
             &["ready"; 3][..],
@@ -120,7 +120,7 @@ fn replicas_follow_an_average() {
 }
 
 #[test]
-fn replicas_follow_a_value_of_all() {
+fn replicas_follow_a_total_value_target() {
     let pods: Vec<_> = ["ready", "ready", "unready"]
         .iter()
         .enumerate()
@@ -152,7 +152,7 @@ fn replicas_follow_a_value_of_all() {
 }
 
 #[test]
-fn what_is_missing_is_named() {
+fn errors_name_the_missing_pods_metrics_or_requests() {
     let ready = [pod(0, "ready")];
     let mut asks_for_nothing = (*ready[0]).clone();
     if let Some(spec) = &mut asks_for_nothing.spec {
@@ -195,9 +195,9 @@ fn what_is_missing_is_named() {
     }
 }
 
-/// A pod that has just started works hard without having work.
+/// A pod that has just started uses much CPU without serving any load.
 #[test]
-fn a_start_is_no_work() {
+fn cpu_samples_from_a_pods_startup_are_ignored() {
     let started = |start: &str, ready: &str, since: &str| {
         let pod = json!({"metadata": {"name": "0"}, "status": {"phase": "Running", "startTime": start, "conditions": [
             {"type": "Ready", "status": ready, "lastTransitionTime": since}]}});
@@ -245,7 +245,7 @@ fn a_start_is_no_work() {
 }
 
 #[test]
-fn a_pods_own_request_comes_before_those_of_its_containers() {
+fn pod_level_requests_take_precedence_over_container_requests() {
     let pod = json!({"metadata": {"name": "p"}, "spec": {
         "resources": {"requests": {"cpu": "3"}},
         "initContainers": [{"name": "side", "restartPolicy": "Always", "resources": {"requests": {"cpu": "1", "memory": "1Mi"}}},
@@ -269,9 +269,9 @@ fn a_pod_with_requests_of_its_own_needs_none_in_its_containers() {
     assert_eq!(request(&pod, "", "gpu"), Err(missing.to_owned()));
 }
 
-/// Whatever an adapter says of them.
+/// The calculation must not overflow, whatever values a metrics adapter reports.
 #[test]
-fn the_largest_values_are_values() {
+fn extreme_metric_values_do_not_overflow() {
     let pods: Vec<_> = (0..3).map(|name| pod(name, "ready")).collect();
     for value in [i64::MAX, i64::MIN] {
         let samples = || samples(&[value; 3]);

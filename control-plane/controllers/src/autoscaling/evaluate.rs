@@ -1,4 +1,4 @@
-//! One metric of an autoscaler: asked for, held against its target, and shown in the status.
+//! Evaluates one metric of an autoscaler: fetches it, compares it with its target, and builds its status.
 
 use api_machinery::{LabelSelector as Selector, Quantity, QuantityFormat};
 use k8s_openapi::api::autoscaling::v2::{
@@ -13,33 +13,33 @@ use super::calculate::{ReplicaCalculator, by_average, by_share, by_utilization, 
 use super::sources::Sources;
 use super::target::Kinds;
 
-/// What a metric asks for.
+/// The number of replicas that one metric proposes.
 #[derive(Debug)]
 pub(super) struct Proposal {
     pub(super) replicas: i32,
-    /// What it is called in conditions and events.
+    /// The metric's name in conditions and events.
     pub(super) metric: String,
     pub(super) status: MetricStatus,
 }
 
-/// Why a metric asks for nothing.
+/// The reason why a metric could not be evaluated.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Failure {
-    /// Of the condition and the event.
+    /// The reason for the condition and the event.
     pub(super) reason: &'static str,
     pub(super) why: String,
-    /// What the reconciliation says of it.
+    /// The message that the reconciliation reports for this failure.
     pub(super) summary: String,
 }
 
-/// What metrics are evaluated with.
+/// The context in which an autoscaler's metrics are evaluated.
 pub(super) struct Evaluation<'a> {
     pub(super) sources: Sources<'a>,
     pub(super) kinds: &'a Kinds,
     pub(super) calculator: ReplicaCalculator<'a>,
     /// The selector of the target's pods.
     pub(super) selector: &'a str,
-    /// Replicas that there are.
+    /// The number of replicas that currently exist.
     pub(super) running: i32,
 }
 
@@ -104,7 +104,7 @@ impl Evaluation<'_> {
         })
     }
 
-    /// Of pods, or of one container in each.
+    /// Evaluates a resource metric for whole pods, or for one container in each pod.
     async fn resource(
         &self,
         resource: &str,
@@ -284,7 +284,7 @@ fn milli(amount: &Amount) -> i64 {
     Quantity::parse(&amount.0).map_or(0, Quantity::milli_value)
 }
 
-/// Thousandths of a resource, written as that resource is.
+/// Formats thousandths of a resource as a quantity in that resource's usual format.
 fn amount(resource: &str, milli: i64) -> Amount {
     let format = match resource {
         "memory" => QuantityFormat::BinarySi,
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn amounts_are_written_as_their_resource_is() {
+    fn amounts_are_formatted_in_the_format_of_their_resource() {
         assert_eq!(amount("memory", 524_288_000_000).0, "500Mi");
         assert_eq!(amount("cpu", 250).0, "250m");
     }

@@ -1,18 +1,18 @@
-//! What an autoscaler has recommended and done lately, and how that holds back what it may do next. Pure.
+//! An autoscaler's recent recommendations and scale events, and the limits that they put on its next step. Pure.
 
 use k8s_openapi::api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscalerBehavior};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
-/// Without a behavior of its own an autoscaler may double at once, and always go up to this.
+/// The number of replicas to which an autoscaler without a `behavior` may always scale up in one step. Beyond it, it may at most double.
 const SCALE_UP_LIMIT_MINIMUM: i32 = 4;
 
 /// A number of replicas, or of their change, at a moment.
 type Event = (i32, Timestamp);
 
-/// The past of one autoscaler.
+/// The recent recommendations and scale events of one autoscaler.
 #[derive(Debug, Default)]
 pub(super) struct History {
-    /// What the metrics asked for, before anything was held back.
+    /// The recent recommendations of the metrics, before stabilization and limits.
     recommended: Vec<Event>,
     added: Vec<Event>,
     removed: Vec<Event>,
@@ -24,25 +24,25 @@ pub(super) struct Bounds<'a> {
     pub(super) min: i32,
     pub(super) max: i32,
     pub(super) behavior: Option<&'a HorizontalPodAutoscalerBehavior>,
-    /// How long a recommendation holds replicas back from going down, unless the behavior says so.
+    /// The scale-down stabilization window, unless the autoscaler's `behavior` sets one.
     pub(super) down_window: SignedDuration,
 }
 
 /// A reason and its sentence, as a condition shows them.
 pub(super) type ConditionReason = (&'static str, &'static str);
 
-/// What remains of a recommendation.
+/// A recommendation after stabilization and limits have been applied.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct NormalizedReplicas {
     pub(super) replicas: i32,
-    /// About the past.
+    /// The condition reason that says whether stabilization changed the recommendation.
     pub(super) stabilized: ConditionReason,
-    /// About limits; whether they hold the autoscaler back.
+    /// Whether a limit changed the recommendation, and the condition reason.
     pub(super) limited: (bool, ConditionReason),
 }
 
 impl NormalizedReplicas {
-    /// What the past leaves of a recommendation, and then the limits, each with the reason that it would have to change it.
+    /// Combines the stabilized recommendation and the limited one, each given with the reason that applies if that step changed the number.
     fn new(
         recommended: i32,
         (stable, held_back): (i32, ConditionReason),
@@ -88,14 +88,14 @@ const TOO_FEW: ConditionReason = (
 );
 
 impl History {
-    /// The first look: what there is counts as recommended.
+    /// Records the current replica count as the first recommendation, if the history is empty.
     pub(super) fn begin(&mut self, replicas: i32, now: Timestamp) {
         if self.recommended.is_empty() {
             self.recommended.push((replicas, now));
         }
     }
 
-    /// What may be done now of what the metrics recommend.
+    /// Applies stabilization and scaling limits to the metrics' recommendation.
     pub(super) fn hold(
         &mut self,
         current: i32,
@@ -205,7 +205,7 @@ impl History {
         (wanted, WITHIN_RANGE)
     }
 
-    /// How far the policies let the replicas go just now, upwards (1) or downwards (-1).
+    /// Returns the replica count that the scaling policies allow now, in the `direction` up (1) or down (-1).
     fn limit(
         &self,
         rules: Option<&HPAScalingRules>,

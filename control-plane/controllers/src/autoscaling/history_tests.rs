@@ -1,4 +1,4 @@
-//! Recommendations over time, and what is done of them.
+//! Tests how stabilization and limits change recommendations over time.
 
 use serde_json::{Value, json};
 
@@ -17,7 +17,8 @@ fn bounds(behavior: Option<&HorizontalPodAutoscalerBehavior>) -> Bounds<'_> {
     }
 }
 
-/// Lets each recommendation be followed at its time, from `start` on: the replicas after each, and why they are held back.
+/// Applies each recommendation at its time, beginning with `start` replicas, and asserts the resulting replicas and the reason why they
+/// were limited.
 fn check(behavior: Value, start: i32, recommended: &[(i64, i32)], expect: &[(i32, &str)]) {
     let behavior: Option<HorizontalPodAutoscalerBehavior> =
         serde_json::from_value(behavior).expect("a behavior");
@@ -40,7 +41,7 @@ fn check(behavior: Value, start: i32, recommended: &[(i64, i32)], expect: &[(i32
 }
 
 #[test]
-fn without_a_behavior_replicas_double_at_most_and_wait_to_go() {
+fn without_a_behavior_scale_up_at_most_doubles_and_scale_down_is_delayed() {
     check(
         Value::Null,
         1,
@@ -74,7 +75,7 @@ fn rules(window: i64, select: &str, policies: &[(&str, i32, i32)]) -> Value {
 }
 
 #[test]
-fn policies_count_what_was_changed_in_their_period() {
+fn scaling_policies_count_the_changes_within_their_period() {
     let slow = rules(0, "Max", &[("Pods", 4, 60), ("Percent", 10, 60)]);
     let behavior = json!({"scaleUp": slow, "scaleDown": slow});
     check(
@@ -113,7 +114,7 @@ fn policies_count_what_was_changed_in_their_period() {
 }
 
 #[test]
-fn the_safest_recommendation_of_a_window_counts() {
+fn stabilization_uses_the_most_conservative_recommendation_in_its_window() {
     let fast = [("Percent", 900, 15)];
     let behavior = json!({"scaleUp": rules(60, "Max", &fast), "scaleDown": rules(60, "Max", &[("Percent", 100, 15)])});
     check(
@@ -132,7 +133,7 @@ fn the_safest_recommendation_of_a_window_counts() {
 }
 
 #[test]
-fn the_past_does_not_pile_up() {
+fn the_recommendation_history_stays_bounded() {
     let mut history = History::default();
     for seconds in 0..10_000 {
         history.hold(5, 5, bounds(None), at(seconds));
@@ -145,7 +146,7 @@ fn the_past_does_not_pile_up() {
 }
 
 #[test]
-fn the_largest_changes_are_changes() {
+fn extreme_replica_changes_do_not_overflow() {
     let policies = json!([{"type": "Percent", "value": 900, "periodSeconds": 60}]);
     let behavior = json!({"scaleUp": {"policies": policies}, "scaleDown": {"policies": policies}});
     let behavior = serde_json::from_value(behavior).expect("a behavior");

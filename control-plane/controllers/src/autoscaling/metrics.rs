@@ -33,7 +33,8 @@ static COMPUTATION_DURATIONS: HistogramVec<3> = ControllerManager.histogram(
     &SECONDS,
 );
 
-/// `change` compares the desired replicas with the current ones; none after an error.
+/// Returns the action and error labels of a reconciliation. `change` compares the desired replicas with the current ones, and is `None`
+/// after an error.
 fn labels(change: Option<Ordering>) -> [&'static str; 2] {
     match change {
         Some(Ordering::Greater) => ["scale_up", "none"],

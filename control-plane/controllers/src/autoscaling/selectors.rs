@@ -1,4 +1,4 @@
-//! Which autoscalers select which pods: two must not scale the same.
+//! Tracks which autoscalers select which pods, because two autoscalers must not scale the same pod.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Where metrics come from: three APIs, of which `metrics.k8s.io` is always there and the others are offered by whoever installs
-//! an adapter. Errors use the words of Kubernetes' clients.
+//! Fetches metrics from three APIs. `metrics.k8s.io` is always available, and the custom and external metrics APIs need an installed
+//! adapter. Errors have the same messages as in Kubernetes' clients.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ const CUSTOM: &str = "custom.metrics.k8s.io";
 const EXTERNAL: &str = "/apis/external.metrics.k8s.io/v1beta1";
 /// Versions of the custom metrics API that are understood.
 const CUSTOM_VERSIONS: [&str; 2] = ["v1beta2", "v1beta1"];
-/// What a custom metric was measured over that does not say so.
+/// The measurement window assumed for a custom metric that does not state one.
 const DEFAULT_WINDOW: SignedDuration = SignedDuration::from_secs(60);
 
 #[derive(Deserialize, Default)]
@@ -45,7 +45,7 @@ struct Container {
     usage: BTreeMap<String, Value>,
 }
 
-/// Of the custom and the external API, in all their versions.
+/// One value from the custom or the external metrics API, in any of their versions.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct MetricValue {
@@ -66,7 +66,7 @@ pub(super) struct Sources<'a> {
 }
 
 impl Sources<'_> {
-    /// What pods, or one container in each of them, use of a resource.
+    /// Fetches the usage of a resource by pods, or by one container in each pod.
     pub(super) async fn resource(
         &self,
         resource: &str,
@@ -94,7 +94,7 @@ impl Sources<'_> {
         Ok(samples.collect())
     }
 
-    /// A metric of each pod.
+    /// Fetches a custom metric for each pod.
     pub(super) async fn pods(
         &self,
         metric: &str,
@@ -192,7 +192,7 @@ impl Sources<'_> {
         found.map_err(error)
     }
 
-    /// The version to ask the custom metrics API in.
+    /// Returns the version of the custom metrics API to use.
     async fn custom_version(&self) -> Result<&'static str, String> {
         #[derive(Deserialize)]
         struct Group {
@@ -228,7 +228,7 @@ fn used(containers: &[Container], resource: &str, container: &str) -> Option<i64
     meant.try_fold(value(first)?, |sum, c| Some(sum.saturating_add(value(c)?)))
 }
 
-/// Go reads a quantity from a JSON number as well.
+/// Parses a quantity into thousandths. Like Go, it also accepts a JSON number.
 fn milli(quantity: &Value) -> i64 {
     let parsed = match quantity {
         Value::String(text) => Quantity::parse(text),
@@ -256,7 +256,7 @@ fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
     decode_response(body).map_err(|error| error.to_string())
 }
 
-/// The parameters that are not empty, as they stand in a URL.
+/// Builds a URL query string from the parameters that are not empty.
 fn query(parameters: &[(&str, &str)]) -> String {
     let mut out = String::new();
     for (key, value) in parameters.iter().filter(|(_, value)| !value.is_empty()) {
@@ -280,7 +280,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_go_writes_for_unset_fields_is_read() {
+    fn gos_encoding_of_unset_fields_is_accepted() {
         let pods =
             br#"{"items": [{"metadata": {"name": "p"}, "timestamp": null, "containers": null}]}"#;
         assert!(
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_counts_once_all_of_it_was_measured() {
+    fn a_pod_has_a_usage_only_if_all_its_containers_were_measured() {
         let container = |name: &str, cpu: Option<&str>| Container {
             name: name.into(),
             usage: cpu
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_travel_in_urls() {
+    fn selectors_are_percent_encoded_in_query_strings() {
         let found = query(&[("labelSelector", "a in (b,c)"), ("metricLabelSelector", "")]);
         assert_eq!(found, "?labelSelector=a%20in%20%28b%2Cc%29");
     }

@@ -1,4 +1,4 @@
-//! The status of an autoscaler while it is worked out, and its conditions.
+//! Builds the status of an autoscaler and its conditions.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ impl Report {
         }
     }
 
-    /// Says whether a condition holds, and why.
+    /// Sets a condition with its status, reason and message.
     pub(super) fn set(
         &mut self,
         condition: &str,
@@ -59,7 +59,7 @@ impl Report {
         found.message = Some(message.into());
     }
 
-    /// What there is, what is wanted, and what was measured.
+    /// Sets the current and desired replicas and the current metrics.
     pub(super) fn replicas(
         &mut self,
         current: i32,
@@ -72,12 +72,12 @@ impl Report {
         self.status.observed_generation = None;
     }
 
-    /// The number of replicas was changed just now.
+    /// Records that the number of replicas was changed just now.
     pub(super) fn rescaled(&mut self) {
         self.status.last_scale_time = Some(Time(self.now));
     }
 
-    /// The autoscaler with its new status; none if that is the old one.
+    /// Returns the autoscaler with its new status, or `None` if the status is unchanged.
     pub(super) fn finish(self) -> Option<HorizontalPodAutoscaler> {
         (self.scaler.status.as_ref() != Some(&self.status)).then(|| HorizontalPodAutoscaler {
             status: Some(self.status),
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_changes_its_time_with_its_status_alone() {
+    fn a_conditions_transition_time_changes_only_with_its_status() {
         let mut report = Report::new(Arc::default(), at(10));
         report.set(ABLE, true, "A", "first");
         let written = Arc::new(report.finish().expect("it is new"));

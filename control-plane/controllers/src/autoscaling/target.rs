@@ -1,4 +1,4 @@
-//! What is scaled: any object with a `scale` subresource, found by the kind that the autoscaler names.
+//! The target of an autoscaler: any object with a `scale` subresource, found by the kind that the autoscaler names.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use tokio::time::Instant;
 
 use crate::resources::{ApiResource, Discovered, discover_group};
 
-/// How long it is believed that the API serves what it did. Kinds that are not known are looked for at once.
+/// How long discovery results are cached. An unknown kind triggers a new discovery at once.
 const DISCOVERY_TTL: Duration = Duration::from_secs(30);
-/// Times that a number is written that others write as well.
+/// The maximum number of attempts to update a scale when writes conflict.
 const ATTEMPTS: usize = 5;
 
-/// The kinds of each group that was asked for, as they were lately.
+/// A cache of the discovered kinds of each requested API group.
 #[derive(Default)]
 pub(super) struct Kinds(Mutex<HashMap<String, (Instant, Arc<Discovered>)>>);
 
@@ -81,7 +81,7 @@ impl Target {
         Ok(Self { path, scale })
     }
 
-    /// Replicas that are asked for.
+    /// Returns the target's desired number of replicas.
     pub(super) fn wanted(&self) -> i32 {
         self.scale
             .spec
@@ -90,7 +90,7 @@ impl Target {
             .unwrap_or(0)
     }
 
-    /// Replicas that there are.
+    /// Returns the target's current number of replicas.
     pub(super) fn running(&self) -> i32 {
         self.scale.status.as_ref().map_or(0, |s| s.replicas)
     }
@@ -103,7 +103,7 @@ impl Target {
             .unwrap_or_default()
     }
 
-    /// Asks for another number of replicas.
+    /// Updates the target's desired number of replicas.
     pub(super) async fn set(&mut self, client: &Client, replicas: i32) -> Result<(), Status> {
         let mut attempts = 0;
         loop {

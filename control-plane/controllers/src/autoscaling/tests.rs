@@ -1,4 +1,4 @@
-//! What one autoscaler makes of several metrics, and where it begins.
+//! Tests how an autoscaler combines several metrics, and what it decides before it reads any.
 
 use serde_json::json;
 
@@ -24,7 +24,7 @@ fn failure() -> Result<Proposal, Failure> {
 }
 
 #[test]
-fn the_metric_that_asks_for_most_counts() {
+fn the_metric_that_proposes_the_most_replicas_wins() {
     let check = |evaluated: Vec<_>, expect: Result<(i32, &str), &str>| {
         let all = evaluated.len();
         let (found, metrics) = most(evaluated, 3);
@@ -52,7 +52,7 @@ fn the_metric_that_asks_for_most_counts() {
 }
 
 #[test]
-fn replicas_out_of_bounds_are_brought_back_without_a_look_at_metrics() {
+fn replicas_out_of_bounds_are_corrected_without_reading_metrics() {
     assert_eq!(start_of(0, 1, 5), Start::Disabled);
     assert_eq!(start_of(3, 1, 5), Start::Measure);
     assert!(matches!(start_of(9, 1, 5), Start::Into(5, _)));
@@ -60,7 +60,7 @@ fn replicas_out_of_bounds_are_brought_back_without_a_look_at_metrics() {
 }
 
 #[test]
-fn each_direction_has_its_tolerance() {
+fn scale_up_and_scale_down_have_separate_tolerances() {
     let spec = json!({"maxReplicas": 1, "scaleTargetRef": {"kind": "", "name": ""},
         "behavior": {"scaleUp": {"tolerance": "50m"}, "scaleDown": {}}});
     let spec: HorizontalPodAutoscalerSpec = serde_json::from_value(spec).expect("a spec");

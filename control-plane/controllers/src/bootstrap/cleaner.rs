@@ -10,7 +10,7 @@ use super::{Expiry, TOKEN_TYPE, expiry, is_token};
 use crate::context::{Context, Controller, Queue, until};
 use crate::error::Outcome;
 
-/// Keys are those of tokens' Secrets.
+/// Starts the token cleaner. Its queue holds the keys of token Secrets.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let secrets = context.informers.secrets(TOKEN_TYPE);
     let keys = queue.clone();

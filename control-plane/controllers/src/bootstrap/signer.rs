@@ -1,5 +1,5 @@
-//! Signs the kubeconfig in `kube-public/cluster-info` with every token that is good for it, so that whoever holds a token
-//! can tell the cluster's CA from a stranger's (kubeadm's discovery). Signatures of tokens that are gone go too.
+//! Signs the kubeconfig in `kube-public/cluster-info` with every token that may sign, so that the holder of a token can verify the
+//! cluster's CA (kubeadm's discovery). Signatures of deleted tokens are removed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ const KUBECONFIG: &str = "kubeconfig";
 const SIGNATURE_PREFIX: &str = "jws-kubeconfig-";
 const TOKEN_NAME_PREFIX: &str = "bootstrap-token-";
 
-/// There is one key only: the ConfigMap's.
+/// Starts the signer. Its queue has only one key, that of the ConfigMap `cluster-info`.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let secrets = context.informers.secrets(TOKEN_TYPE);
     let config_maps = context.informers.named::<ConfigMap>(NAME);
@@ -67,7 +67,7 @@ impl Controller for Signer {
     }
 }
 
-/// The map with the signatures that it should have; none if it has them, or nothing to sign.
+/// Returns the ConfigMap with up-to-date signatures, or `None` if it already has them or has nothing to sign.
 fn signed<'a>(
     map: &ConfigMap,
     secrets: impl Iterator<Item = &'a Secret>,
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn only_good_tokens_sign() {
+    fn only_valid_signing_tokens_sign_cluster_info() {
         let now = Timestamp::from_second(1000).expect("a time");
         let signs = |secret: Secret| signing_token(&secret, now).is_some();
         assert!(signs(token("abcdef", |_| {})));
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn signatures_follow_the_tokens() {
+    fn signatures_are_added_and_removed_with_their_tokens() {
         let now = Timestamp::from_second(1000).expect("a time");
         let secrets = [token("abcdef", |_| {})];
         let first = map(json!({"kubeconfig": "x", "other": "kept", "jws-kubeconfig-gone00": "y"}));

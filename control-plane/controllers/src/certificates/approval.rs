@@ -1,10 +1,10 @@
-//! Approves certificates that nodes ask for: their first one, their own again, and serving certificates for names
-//! that only this node has.
+//! Approves the certificates that nodes request: their first client certificate, its renewals, and serving certificates for names that only
+//! this node has.
 //!
-//! Client and serving certificates are two rows with an identity each: Kubernetes' own controller may not approve serving
-//! certificates, and an administrator who wants that decision back takes the second one's role away.
+//! Client and serving certificates are two controllers with separate identities. Kubernetes' own controller may not approve serving
+//! certificates, and an administrator who wants to approve them by hand removes the second controller's role.
 //!
-//! A certificate cannot be revoked, so an approval rests on what the store holds, and never on an informer alone.
+//! A certificate cannot be revoked, so an approval is based on what the store holds, and never on an informer alone.
 //!
 //! Upstream: `pkg/controller/certificates/approver`.
 
@@ -45,7 +45,7 @@ const NODE: (&str, &str) = (
 const SERVING: &str = "Auto approving kubelet serving certificate for the node's own addresses.";
 /// The group of all bootstrap tokens.
 const BOOTSTRAPPERS: &str = "system:bootstrappers";
-/// How often a request for a reserved name is looked at.
+/// The interval at which a request for a reserved node name is retried.
 const RESERVED_RETRY: Duration = Duration::from_secs(1);
 /// The identity of upstream's informers, which may list everything. The approvers' own roles cover only requests.
 const READER: &str = "system:kube-controller-manager";
@@ -99,7 +99,7 @@ fn may_free_names(change: &Change<Node>) -> bool {
 
 struct Approval {
     context: Context,
-    /// Requests to other signers are none of its business.
+    /// The signer whose requests this approver handles. It ignores requests to other signers.
     signer: &'static str,
     requests: Informer<CertificateSigningRequest>,
     nodes: Informer<Node>,
@@ -155,7 +155,7 @@ impl Controller for Approval {
 }
 
 impl Approval {
-    /// Approves, unless a token or an old certificate is used for the name of another machine.
+    /// Approves a client certificate, unless a token or an old certificate is being used to request the name of another machine.
     async fn client(
         &self,
         request: &CertificateSigningRequest,
@@ -222,7 +222,8 @@ impl Approval {
         self.approve(&request, SERVING).await
     }
 
-    /// The Node that asks, and the names to leave out of its certificate. An error if the request has to wait.
+    /// Reviews a serving certificate request. Returns the requesting Node and the names to omit from its certificate, or an error if the
+    /// request has to wait.
     async fn review(
         &self,
         request: &CertificateSigningRequest,
@@ -322,7 +323,7 @@ impl Approval {
     }
 }
 
-/// Whether whoever asks may have such a certificate without a human's consent.
+/// Returns whether the requester is authorized to get such a certificate without manual approval.
 async fn may(
     client: &Client,
     request: &CertificateSigningRequest,

@@ -1,4 +1,4 @@
-//! Deletes certificate requests that have served, or that nobody acted on.
+//! Deletes certificate requests that are finished, or that nobody acted on.
 //!
 //! Upstream: `pkg/controller/certificates/cleaner`.
 
@@ -63,8 +63,8 @@ impl Controller for CsrCleaner {
     }
 }
 
-/// An hour after it has got its result, and after a day of waiting for an approver or a signer. One that has only conditions
-/// of other types stays.
+/// Returns when a request is to be deleted: an hour after its result, or after a day of waiting for an approver or a signer. Returns `None`
+/// if it has only conditions of other types.
 fn expiry(request: &CertificateSigningRequest) -> Option<Timestamp> {
     let conditions = request
         .status
@@ -91,7 +91,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn decided_requests_go_sooner() {
+    fn decided_requests_are_deleted_sooner_than_pending_ones() {
         // The request's conditions, all of 02:00, its certificate, and when it goes.
         for (kinds, certificate, expected) in [
             (&[][..], "", Some("2026-01-02T00:00:00Z")),

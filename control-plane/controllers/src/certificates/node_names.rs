@@ -19,24 +19,24 @@ const SIGNATURE: &str = "xebec.io/node-key-signature";
 /// How long a name is reserved for a machine that got a certificate and has not registered yet.
 const RESERVED_FOR: Duration = Duration::from_secs(60);
 
-/// Who asks for a name.
+/// The machine that requests a certificate for a node name.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Requester<'a> {
-    /// The key that it has proven to hold.
+    /// The public key whose possession the requester has proven.
     pub(super) key: Option<&'a str>,
-    /// Whether it asks with a certificate for that name.
+    /// Whether the requester authenticates with a certificate for the same name.
     pub(super) renews: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Decision {
     Approve,
-    /// Another machine is about to register: ask again.
+    /// Another machine is about to register under this name, so the request is retried later.
     Wait,
     Deny,
 }
 
-/// The key that signed the request. A signature that does not verify is none.
+/// Returns the public key that signed the request, or `None` if the signature is missing or invalid.
 pub(super) fn proven_key(request: &CertificateSigningRequest) -> Option<&str> {
     let key = request.annotation(KEY)?;
     let signature = hex::decode(request.annotation(SIGNATURE)?).ok()?;
@@ -45,7 +45,7 @@ pub(super) fn proven_key(request: &CertificateSigningRequest) -> Option<&str> {
     verified.is_ok().then_some(key)
 }
 
-/// The names that were given out lately, so that of two machines that ask at once only one gets a certificate.
+/// The node names that were granted recently, so that only one of two machines that request a name at once gets a certificate.
 #[derive(Default)]
 pub(super) struct Reservations(HashMap<String, (Option<String>, Instant)>);
 
@@ -75,7 +75,7 @@ impl Reservations {
         Decision::Approve
     }
 
-    /// The Node was deleted.
+    /// Releases the reservation of a name whose Node was deleted.
     pub(super) fn release(&mut self, name: &str) {
         self.0.remove(name);
     }
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_goes_to_the_machine_that_has_it() {
+    fn a_node_name_is_granted_only_to_the_machine_that_owns_it() {
         // The Node's key and Ready condition; the requester's key, and whether it renews.
         let table = [
             (Some("a"), "True", Some("a"), false, Approve),
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_machines_that_ask_at_once_one_waits() {
+    fn one_of_two_machines_that_request_the_same_name_has_to_wait() {
         let (mut names, now) = (Reservations::default(), Instant::now());
         let by = |key| Requester {
             key: Some(key),
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signature_holds_for_its_own_request_only() {
+    fn a_node_key_signature_is_valid_only_for_its_own_request() {
         let pair = Ed25519KeyPair::generate().expect("a key");
         let key = hex::encode(pair.public_key());
         let mut request = CertificateSigningRequest::default();

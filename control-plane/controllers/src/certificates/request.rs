@@ -1,4 +1,4 @@
-//! What a certificate request asks for, and whether a kubelet may ask for it. Pure.
+//! Parses a certificate request, and checks whether a kubelet may make it. Pure.
 
 use std::net::IpAddr;
 
@@ -29,7 +29,7 @@ fn invalid(request: &CertificateSigningRequest, reason: impl std::fmt::Display) 
     Error::Certificate(format!("unable to parse csr \"{name}\": {reason}"))
 }
 
-/// The bytes inside the request's PEM. Approver and signer must read the same ones.
+/// Decodes the request's PEM to DER. The approver and the signer must read the same bytes.
 pub(super) fn der(request: &CertificateSigningRequest) -> Outcome<Vec<u8>> {
     let (_, pem) = x509_parser::pem::parse_x509_pem(&request.spec.request.0)
         .map_err(|error| invalid(request, error))?;
@@ -85,7 +85,7 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
         .ok()
 }
 
-/// Whether the signer may sign this at all; else why not.
+/// Checks whether `signer` may sign this request at all. The error gives the reason.
 pub(super) fn check(signer: &str, parsed: &ParsedCsr, usages: &[String]) -> Result<(), String> {
     match signer {
         API_CLIENT => check_client_usages(usages),
@@ -121,7 +121,7 @@ fn check_subject(parsed: &ParsedCsr) -> Result<(), String> {
     Ok(())
 }
 
-/// With or without key encipherment, which only RSA keys need.
+/// Checks the requested usages for `purpose`. Key encipherment, which only RSA keys need, is optional.
 fn check_usages(usages: &[String], purpose: &str) -> Result<(), String> {
     let mut sorted: Vec<&str> = usages.iter().map(String::as_str).collect();
     sorted.sort_unstable();
@@ -171,7 +171,7 @@ pub(super) fn node_name(parsed: &ParsedCsr) -> Option<&str> {
         .filter(|name| !name.is_empty())
 }
 
-/// Whether who asks is who the certificate will be for.
+/// Returns whether the requester is the subject of the requested certificate.
 pub(super) fn is_self(request: &CertificateSigningRequest, parsed: &ParsedCsr) -> bool {
     request.spec.username.as_deref() == Some(parsed.common_name.as_str())
 }

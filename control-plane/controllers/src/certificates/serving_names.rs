@@ -1,7 +1,7 @@
-//! Which names a node's serving certificate may have (docs/adr/0140-names-in-serving-certificates.md). Pure.
+//! Decides which names a node's serving certificate may have (docs/adr/0140-names-in-serving-certificates.md). Pure.
 //!
-//! One CA signs the certificates of the API and of nodes, and a node writes its own addresses. So being listed on the Node is
-//! not enough: a name must also not be one of the API, of a Service or of another machine.
+//! One CA signs the certificates of the API and of nodes, and a node writes its own addresses. So being listed on the Node is not enough: a
+//! name must also not belong to the API, to a Service or to another machine.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,7 +28,7 @@ const API_NAMES: [&str; 5] = [
     "::1",
 ];
 
-/// Who else has a name.
+/// The other party to which a requested name belongs.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Owner {
     #[error("the API")]
@@ -41,10 +41,10 @@ pub(super) enum Owner {
     Node(String),
 }
 
-/// What the cluster knows about names, from other sources than the node that asks.
+/// The names that the cluster knows from sources other than the requesting node.
 pub(super) struct KnownNames<'a> {
     pub(super) cluster_domain: &'a str,
-    /// As if every Node had the label [`ON_MASTER`].
+    /// Whether every Node is treated as if it had the label [`ON_MASTER`].
     pub(super) all_nodes_are_on_masters: bool,
     /// The data of [`MASTER_NAMES`].
     pub(super) masters: BTreeMap<String, String>,
@@ -52,7 +52,7 @@ pub(super) struct KnownNames<'a> {
     pub(super) api_addresses: Vec<String>,
     pub(super) service_ranges: Vec<AddressBlock>,
     pub(super) load_balancer_pool: &'a [RangeInclusive<IpAddr>],
-    /// The Nodes that have a name among their [`claimed_names`].
+    /// Returns the Nodes that have the given name among their [`claimed_names`].
     pub(super) nodes_with: &'a dyn Fn(&str) -> Vec<String>,
 }
 
@@ -67,7 +67,7 @@ pub(super) enum Objection {
     Taken(Taken),
 }
 
-/// A requested name that is not the node's alone.
+/// A requested name that also belongs to another party.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Taken {
     pub(super) name: String,
@@ -80,7 +80,7 @@ impl fmt::Display for Taken {
     }
 }
 
-/// One spelling for the names that TLS clients treat as equal.
+/// Returns the canonical spelling of a name, which is the same for names that TLS clients treat as equal.
 fn canonical(name: &str) -> String {
     let name = name.trim_end_matches('.');
     match name.parse::<IpAddr>() {
@@ -109,7 +109,7 @@ fn covers(pattern: &str, name: &str) -> bool {
 }
 
 impl KnownNames<'_> {
-    /// `name` is canonical.
+    /// Returns the party other than `node` to which a name belongs, if any. `name` must be canonical.
     fn other_owner(&self, node: &Node, name: &str) -> Option<Owner> {
         let is_on_master = self.all_nodes_are_on_masters
             || node
@@ -140,7 +140,7 @@ impl KnownNames<'_> {
         of_api.any(|own| covers(own, name)).then_some(Owner::Api)
     }
 
-    /// Whether it is the name of a master, or an IP address in its certificate, such as that of a proxy in `--tls-san`.
+    /// Returns whether `name` is the name of a master, or an IP address in a master's certificate, such as that of a proxy in `--tls-san`.
     fn is_of_a_masters_machine(&self, name: &str) -> bool {
         let mut masters = self.masters.iter();
         let is_address = name.parse::<IpAddr>().is_ok()
@@ -210,7 +210,8 @@ mod tests {
 
     use super::*;
 
-    /// The node `n1` at 192.0.2.21 lists `name` with a type, and requests it beside that address.
+    /// Reviews a request in which the node `n1` at 192.0.2.21 asks for that address and for `name`, which it lists with the address type
+    /// `kind`.
     fn review(kind: &str, name: &str) -> String {
         let addresses = json!([{"type": "InternalIP", "address": "192.0.2.21"}, {"type": kind, "address": name}]);
         let node = json!({"metadata": {"name": "n1"}, "status": {"addresses": addresses}});
@@ -305,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_without_a_name_of_its_own_is_not_approved() {
+    fn a_request_with_no_name_exclusive_to_the_node_is_not_approved() {
         let node =
             serde_json::from_value(json!({"metadata": {"name": "kubernetes"}})).expect("a node");
         let asks = |name: &str| ParsedCsr {

@@ -30,11 +30,11 @@ use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::{Error, Outcome};
 use crate::options::SigningAuthority;
 
-/// No certificate is issued for a shorter time.
+/// The minimum lifetime of an issued certificate.
 const SHORTEST: Duration = Duration::from_secs(600);
-/// Clocks that are this much behind still accept a new certificate.
+/// How far a new certificate is backdated, so that machines whose clocks are behind still accept it.
 const BACKDATE: SignedDuration = SignedDuration::from_secs(300);
-/// A certificate for less time than this does not end earlier by [`BACKDATE`].
+/// The lifetime below which a certificate's end is not moved earlier by [`BACKDATE`].
 const SHORT: Duration = Duration::from_secs(8 * 3600);
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -132,7 +132,7 @@ fn lifetime(asked_seconds: Option<i32>, longest: Duration) -> Duration {
     parsed.map_or(longest, |parsed| parsed.max(SHORTEST).min(longest))
 }
 
-/// Subject, names and key are the request's, and its other extensions are ignored. Returns PEM.
+/// Signs a certificate and returns it as PEM. Subject, names and key come from the request, whose other extensions are ignored.
 fn sign(
     authority: &SigningAuthority,
     request_der: &[u8],
@@ -231,7 +231,7 @@ mod tests {
         }
     }
 
-    /// A request of two groups, with an extension that the signer does not know.
+    /// Returns a request whose subject has two groups, with an extension that the signer does not know.
     fn request(key: &KeyPair) -> Vec<u8> {
         let mut params = CertificateParams::default();
         let name = &mut params.distinguished_name;
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signed_certificate_says_what_was_asked_and_no_more() {
+    fn a_signed_certificate_contains_only_the_requested_subject_names_and_usages() {
         let usages = ["digital signature".to_owned(), "server auth".to_owned()];
         let names = ParsedCsr {
             dns_names: vec!["n1".into()],
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_certificate_lasts_as_long_as_was_asked() {
+    fn a_short_lived_certificate_gets_its_full_requested_lifetime() {
         for (seconds, expected) in [
             (600, (-300, 600)),
             (28_799, (-575, 28_799)),
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn lifetimes_stay_within_bounds() {
+    fn certificate_lifetimes_stay_within_bounds() {
         let year = Duration::from_secs(365 * 24 * 3600);
         let check = |parsed, expect| assert_eq!(lifetime(parsed, year).as_secs(), expect);
         check(None, year.as_secs());

@@ -17,7 +17,7 @@ const SET: u8 = 0x31;
 /// Attributes below the OID 2.5.4, in the order in which Go writes them: country, province, locality, street, postal code,
 /// organization and unit.
 const REPEATED: [u8; 7] = [6, 8, 7, 9, 17, 10, 11];
-/// Common name and serial number. Of several values, Go reads the last one.
+/// The single-valued subject attributes: common name and serial number. If one has several values, Go reads the last.
 const SINGLE: [u8; 2] = [3, 5];
 /// The position of the subject in a `TBSCertificate` of version 3 (RFC 5280, 4.1).
 const SUBJECT_FIELD: usize = 5;
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_subject_keeps_all_groups_and_the_last_name() {
+    fn a_subject_keeps_all_groups_and_only_the_last_common_name() {
         const BMP_STRING: u8 = 0x1e;
         // The attributes of a request, which share one set as in the requests of Go.
         let check = |attributes: &[(u8, u8, &str)], expected: &str| {

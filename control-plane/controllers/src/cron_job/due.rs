@@ -1,4 +1,4 @@
-//! Which time of a schedule is due, what stands against it, and the job that it makes. Pure.
+//! Decides which scheduled time is due and whether anything prevents its run, and builds its Job. Pure.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use crate::support::{Meta, owner_reference};
 
 const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
-/// More missed times than this are reported.
+/// The number of missed start times above which a warning is reported.
 const TOO_MANY_MISSED: i64 = 100;
 
 /// Why a due job is not started.
@@ -22,7 +22,7 @@ pub(super) enum SkipReason {
     StillActive,
 }
 
-/// What is due now.
+/// The action that a CronJob's schedule requires now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Due {
     Nothing,
@@ -30,7 +30,7 @@ pub(super) enum Due {
     Skipped(SkipReason),
 }
 
-/// What is due now, and when to look again.
+/// The action that is due now, and when to reconcile the CronJob again.
 #[derive(Debug)]
 pub(super) struct Decision {
     pub(super) due: Due,
@@ -95,7 +95,7 @@ fn last_served(cron_job: &CronJob) -> Timestamp {
     last.map_or_else(|| cron_job.created(), |time| time.0)
 }
 
-/// The latest scheduled time that has come since `earliest`, and how many have.
+/// Returns the latest scheduled time that has passed since `earliest`, and the number of such times.
 fn latest_missed(
     earliest: Timestamp,
     schedule: &Schedule,
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn deadline_and_concurrency() {
+    fn the_starting_deadline_and_the_concurrency_policy_decide_whether_a_job_starts() {
         let deadline = cron_job(json!({"startingDeadlineSeconds": 60}), None, false);
         check(
             &deadline,
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn uneven_gaps_and_the_longest_deadline_lose_no_time() {
+    fn an_uneven_schedule_with_the_maximum_deadline_finds_the_latest_missed_time() {
         let cron_job = cron_job(json!({"startingDeadlineSeconds": i64::MAX}), None, false);
         let schedule = Schedule::parse("1,2 0 * * *", TimeZone::UTC).expect("a schedule");
         let due = decide(&cron_job, &schedule, at("2026-01-09T12:00:00Z")).due;
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_is_named_after_its_time() {
+    fn a_job_is_named_after_its_scheduled_time() {
         let zone = TimeZone::fixed(k8s_openapi::jiff::tz::offset(2));
         let job = job(
             &cron_job(json!({}), None, false),

@@ -1,4 +1,4 @@
-//! Whether a node takes part in a daemon set, and how its pod is bound to it. Pure.
+//! Decides whether a node should run a daemon set's pod, and pins the pod to its node. Pure.
 
 use corev1_helpers::pod_matches_node;
 use k8s_openapi::api::apps::v1::DaemonSet;
@@ -11,14 +11,14 @@ use crate::support::{node_name, taints, tolerates_all};
 
 const NAME_FIELD: &str = "metadata.name";
 
-/// What a daemon set wants of a node.
+/// Whether a daemon set's pod should run on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Placement {
-    /// A pod.
+    /// The node should run a pod.
     Run,
-    /// No new pod, but one that is there may stay.
+    /// The node gets no new pod, but an existing one may stay.
     Keep,
-    /// No pod.
+    /// The node must not run a pod.
     Avoid,
 }
 
@@ -47,7 +47,7 @@ pub(super) fn placement(set: &DaemonSet, node: &Node) -> Placement {
     }
 }
 
-/// Daemon pods stay on nodes in trouble: they may be what helps, and they could run nowhere else.
+/// Adds the tolerations that keep daemon pods on unhealthy nodes: they may be what repairs the node, and they could run nowhere else.
 pub(super) fn add_tolerations(spec: &mut PodSpec) {
     let mut wanted = vec![
         ("node.kubernetes.io/not-ready", "NoExecute"),
@@ -82,7 +82,7 @@ pub(super) fn add_tolerations(spec: &mut PodSpec) {
     }
 }
 
-/// Required affinity for the node of this name, in place of any other.
+/// Replaces the pod's required node affinity with one for the node of this name.
 pub(super) fn pin_to_node(spec: &mut PodSpec, node: &str) {
     let term = NodeSelectorTerm {
         match_expressions: None,
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_take_part_by_selector_and_taints() {
+    fn daemon_pod_placement_follows_node_selectors_and_taints() {
         let check = |spec: serde_json::Value, taints: serde_json::Value, expect| {
             let node = json!({"metadata": {"name": "n", "labels": {"disk": "ssd"}}, "spec": {"taints": taints}});
             let node: Node = serde_json::from_value(node).expect("a node");
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pinned_pod_knows_its_node() {
+    fn the_target_node_is_read_from_a_pinned_pods_affinity() {
         let mut spec = PodSpec::default();
         pin_to_node(&mut spec, "n7");
         let pod = Pod {
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_limit_of_the_template_is_replaced() {
+    fn daemon_tolerations_replace_time_limited_ones_from_the_template() {
         let limited = json!({"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute",
             "tolerationSeconds": 5});
         let spec = json!({"containers": [], "tolerations": [limited]});

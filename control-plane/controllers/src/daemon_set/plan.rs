@@ -1,4 +1,4 @@
-//! Which daemon pods to make and to remove, and what the status says. Pure.
+//! Plans which daemon pods to create and to delete, and computes the status. Pure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,29 +15,29 @@ use crate::support::{
 
 /// On a daemon set: how often its template has changed.
 pub(super) const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
-/// On its pods: the value of that annotation when they were made.
+/// The label on a daemon set's pods with the set's template generation at the time they were created.
 pub(super) const POD_TEMPLATE_GENERATION: &str = "pod-template-generation";
 
 /// A node and the set's pods on it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct NodePods {
-    /// None: there is no such node (any more).
+    /// Whether the node should run a pod, or `None` if the node does not exist.
     pub(super) placement: Option<Placement>,
     pub(super) pods: Vec<Arc<Pod>>,
 }
 
-/// What has to be done.
+/// The pods to create and to delete in one reconciliation.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     /// Nodes that get a pod.
     pub(super) create: Vec<String>,
     pub(super) delete: Vec<Arc<Pod>>,
-    /// Finished pods with their nodes. They are deleted, but failed ones not in a tight loop.
+    /// The finished pods to delete, with their nodes. Failed pods are deleted with a backoff.
     pub(super) failed: Vec<(String, Arc<Pod>)>,
 }
 
 impl Plan {
-    /// Leaves to later rounds what exceeds one burst.
+    /// Limits the plan to one burst, leaving the rest to later reconciliations.
     pub(super) fn limited(mut self) -> Self {
         self.create.truncate(BURST_REPLICAS);
         self.delete.truncate(BURST_REPLICAS);
@@ -56,6 +56,8 @@ fn has_hash(pod: &Pod, hash: &str) -> bool {
         .is_some_and(|label| label == hash)
 }
 
+/// Returns whether the pod has the current template's hash or generation.
+///
 /// Upstream: `IsPodUpdated`.
 pub(super) fn is_updated(set: &DaemonSet, pod: &Pod, hash: &str) -> bool {
     let generation = pod.labels().get(POD_TEMPLATE_GENERATION);
@@ -71,6 +73,8 @@ pub(super) fn min_ready_seconds(set: &DaemonSet) -> i32 {
         .unwrap_or(0)
 }
 
+/// Plans which pods to create and to delete on each node.
+///
 /// Upstream: `podsShouldBeOnNode`.
 pub(super) fn plan(
     set: &DaemonSet,
@@ -114,8 +118,8 @@ pub(super) fn plan(
     plan.limited()
 }
 
-/// The oldest pod of each revision stays. The old one goes once the new one is available, or if it is not ready itself: it
-/// may hold a host port that the new one waits for.
+/// Returns a node's surplus pods during a surge. The oldest pod of each revision stays. The old pod is deleted once the new one is
+/// available, or if it is not ready itself, because it may hold a host port that the new one waits for.
 fn surplus_while_surging<'a>(
     running: Vec<&'a Arc<Pod>>,
     hash: &str,
@@ -128,7 +132,7 @@ fn surplus_while_surging<'a>(
     new.into_iter().skip(1).chain(old).collect()
 }
 
-/// Pods on their node before others, then older before newer.
+/// Orders pods by which to keep: scheduled pods before unscheduled ones, then older before newer.
 fn preference(a: &Pod, b: &Pod) -> std::cmp::Ordering {
     let placed = |pod: &Pod| !node_name(pod).is_empty();
     placed(b)
@@ -228,7 +232,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn every_node_that_takes_part_gets_one_pod() {
+    fn every_eligible_node_gets_one_daemon_pod() {
         let by_node = nodes(&[
             ("avoided", Placement::Avoid, &["x:1:ready"]),
             ("crowded", Placement::Run, &["a:1:ready", "bb:1:ready"]),
@@ -252,7 +256,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_surge_keeps_an_old_pod_only_while_it_serves() {
+    fn a_surge_keeps_an_old_pod_only_while_it_is_ready_and_the_new_one_is_not() {
         // The pods of one node, oldest first; the node if it gets a pod, and the pods that are deleted.
         let table: [(&[&str], &str, &str); 8] = [
             (&["a:1:ready"], "", ""),
@@ -324,7 +328,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_status_counts_nodes() {
+    fn the_daemon_set_status_counts_nodes() {
         let set: DaemonSet =
             serde_json::from_value(json!({"metadata": {"generation": 2}})).expect("a daemon set");
         let by_node = nodes(&[

@@ -1,4 +1,4 @@
-//! The rolling update of a daemon set: which old pods go next, or which nodes get a second pod first. Pure.
+//! Plans the rolling update of a daemon set: which old pods to delete next, or which nodes first get a second pod. Pure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ fn rolling(set: &DaemonSet) -> RollingUpdateDaemonSet {
         .unwrap_or_default()
 }
 
-/// maxSurge and maxUnavailable as numbers of the nodes that take part.
+/// Returns `maxSurge` and `maxUnavailable` as absolute numbers, given the number of eligible nodes.
 fn limits(set: &DaemonSet, nodes: i32) -> Outcome<(i32, i32)> {
     let RollingUpdateDaemonSet {
         max_surge,
@@ -46,7 +46,7 @@ pub(super) fn allows_surge(set: &DaemonSet) -> bool {
     is_rolling(set) && limits(set, 100).is_ok_and(|(surge, _)| surge > 0)
 }
 
-/// The pods of one node that are not going already: new and old, if there is at most one of each.
+/// The new and the old pod of a node that are not terminating, if there is at most one of each.
 struct Pair<'a> {
     new: Option<&'a Arc<Pod>>,
     old: Option<&'a Arc<Pod>>,
@@ -90,7 +90,7 @@ pub(super) fn plan(
     Ok(plan.limited())
 }
 
-/// Deletes old pods as far as the number of unavailable ones stays within the limit; the core loop makes the new ones.
+/// Deletes old pods while the number of unavailable pods stays within the limit. The core loop creates their replacements.
 fn replace(
     nodes: &[(&String, &NodePods)],
     updated: impl Fn(&Pod) -> bool,
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn replacement_stays_within_max_unavailable() {
+    fn replacing_daemon_pods_stays_within_max_unavailable() {
         let one = set(json!(0), json!(1));
         let run = Placement::Run;
         check(
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_surge_makes_the_new_pod_first() {
+    fn a_surge_creates_the_new_pod_before_deleting_the_old_one() {
         let one = set(json!(1), json!(0));
         let run = Placement::Run;
         check(
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn unavailable_pods_and_nodes_that_are_left_do_not_stop_a_rollout() {
+    fn unavailable_pods_and_ineligible_nodes_do_not_block_a_rollout() {
         use Placement::{Keep, Run};
         // maxSurge; the placement and the pods of the nodes a and b; the nodes that get a pod, and the pods that are deleted.
         type Node = (Placement, &'static [&'static str]);

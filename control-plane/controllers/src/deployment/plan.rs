@@ -47,7 +47,7 @@ pub(super) fn is_paused(deployment: &Deployment) -> bool {
         .unwrap_or(false)
 }
 
-/// The size that a set is asked to have.
+/// Returns a ReplicaSet's desired number of replicas.
 pub(super) fn size(set: &ReplicaSet) -> i32 {
     set.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1)
 }
@@ -64,7 +64,7 @@ pub(super) fn available(set: &ReplicaSet) -> i32 {
         .unwrap_or(0)
 }
 
-/// maxSurge and maxUnavailable as numbers; never both zero, or nothing could ever move.
+/// Returns `maxSurge` and `maxUnavailable` as absolute numbers. They are never both zero, or the rollout could not progress.
 fn fence_posts(deployment: &Deployment) -> (i32, i32) {
     let rolling = deployment
         .spec
@@ -87,7 +87,7 @@ fn fence_posts(deployment: &Deployment) -> (i32, i32) {
     }
 }
 
-/// The most pods during a rollout.
+/// Returns the maximum number of pods during a rollout.
 pub(super) fn max_replicas(deployment: &Deployment) -> i32 {
     wanted(deployment).saturating_add(max_surge(deployment))
 }
@@ -108,7 +108,7 @@ pub(super) fn max_unavailable(deployment: &Deployment) -> i32 {
     }
 }
 
-/// The size of the new set, given the size of all sets together and its own.
+/// Returns the next size of the new ReplicaSet, given the total size of all sets and its own current size.
 pub(super) fn new_replicas(deployment: &Deployment, total: i32, own: i32) -> Outcome<i32> {
     let wanted = wanted(deployment);
     if Strategy::of(deployment) == Strategy::Recreate {
@@ -136,7 +136,7 @@ pub(super) fn scale_all_down(sets: &[ReplicaSet]) -> Vec<Scale> {
     sets.iter().flat_map(|set| scale_to(set, 0)).collect()
 }
 
-/// The next step of a rolling update: first up, and only when that is not possible, down.
+/// Plans the next step of a rolling update: scales up if possible, and otherwise scales down.
 pub(super) fn rolling(
     deployment: &Deployment,
     new: &ReplicaSet,
@@ -164,7 +164,7 @@ pub(super) fn rolling(
     Ok(shrink_old(new, old, removable, least_available))
 }
 
-/// Takes unhealthy replicas of old sets away first, then as many healthy ones as availability allows; oldest sets first.
+/// Scales old ReplicaSets down, oldest first: their unhealthy replicas, then as many healthy ones as availability allows.
 fn shrink_old(
     new: &ReplicaSet,
     old: &[ReplicaSet],
@@ -212,7 +212,7 @@ fn shrink_old(
     steps
 }
 
-/// Whether the wanted number changed since the sets were last scaled.
+/// Returns whether the Deployment's desired replicas have changed since its ReplicaSets were last scaled.
 pub(super) fn is_scaling_event(deployment: &Deployment, sets: &[&ReplicaSet]) -> bool {
     let active = sets.iter().filter(|set| size(set) > 0);
     active
@@ -227,8 +227,8 @@ fn number(set: &ReplicaSet, annotation: &str) -> Option<i32> {
         .filter(|number| *number >= 0)
 }
 
-/// Scales without a rollout: one active set gets everything; several share what is added or taken in proportion to
-/// their size, so that a rollout under way is neither hastened nor undone.
+/// Scales without a rollout. A single active ReplicaSet gets all replicas. Several share the added or removed replicas in proportion to
+/// their sizes, so that a running rollout is neither hastened nor undone.
 pub(super) fn proportional(
     deployment: &Deployment,
     new: Option<&ReplicaSet>,
@@ -300,7 +300,7 @@ fn proportion(deployment: &Deployment, set: &ReplicaSet, to_add: i32, left: i32)
     }
 }
 
-/// By how much the set would change if it kept its share of the whole.
+/// Returns the number of replicas by which the ReplicaSet must change to keep its share of the total.
 fn fraction(deployment: &Deployment, set: &ReplicaSet) -> i32 {
     if wanted(deployment) == 0 {
         return -size(set);
@@ -318,7 +318,7 @@ fn fraction(deployment: &Deployment, set: &ReplicaSet) -> i32 {
     resized.round() as i32 - size(set)
 }
 
-/// Old sets beyond the history limit that have nothing left to do, oldest revision first.
+/// Returns the old ReplicaSets beyond the history limit that are idle and can be deleted, oldest revision first.
 pub(super) fn surplus_history<'a>(
     deployment: &Deployment,
     old: &'a [ReplicaSet],
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn rolling_steps() {
+    fn a_rolling_update_plans_the_expected_next_step() {
         let check = |deployment: &Deployment, new, old, expect: &str| {
             let (new, old) = (set("new", new, new, 0), [old]);
             assert_eq!(
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unavailable_new_set_holds_back_the_old() {
+    fn an_unavailable_new_replica_set_blocks_scaling_down_the_old_one() {
         let deployment = deployment(4, "1", "0");
         let new = set("new", 1, 0, 0);
         assert_eq!(
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn history_keeps_the_newest_and_the_busy() {
+    fn history_cleanup_keeps_the_newest_replica_sets_and_those_with_replicas() {
         let deployment = deployment(1, "1", "0");
         let mut old: Vec<_> = ["a", "bb", "ccc"].map(|name| set(name, 0, 0, 0)).into();
         old.push(set("busy", 1, 0, 0));

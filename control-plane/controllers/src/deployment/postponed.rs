@@ -1,5 +1,5 @@
-//! Statuses that batching has left unwritten. Progress is measured against the previous status, so the next one is computed as
-//! if they had been written.
+//! The Deployment statuses whose writes batching has postponed. Progress is measured against the previous status, so the next status is
+//! computed as if they had been written.
 
 use std::collections::HashMap;
 
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::status::is_complete_as;
 
-/// By Deployment: the stored status, and the one that would have replaced it.
+/// The postponed statuses by Deployment: the stored status, and the one that would have replaced it.
 #[derive(Default)]
 pub(super) struct Postponed(
     Mutex<HashMap<ObjectKey, (Option<DeploymentStatus>, DeploymentStatus)>>,
@@ -39,7 +39,8 @@ impl Postponed {
     }
 }
 
-/// Whether a status only has other counts and times on the way. Clients wait for anything else, and the next leader needs it.
+/// Returns whether writing `status` may be postponed, because it changes only counts and times of an unfinished rollout. Clients wait for
+/// any other change, and the next leader needs it.
 pub(super) fn may_wait(stored: &Deployment, status: &DeploymentStatus) -> bool {
     stored.status.as_ref().is_some_and(|written| {
         written != status
@@ -65,8 +66,8 @@ mod tests {
     use super::super::status::{Progress, Reporter};
     use super::*;
 
-    /// Seconds that pass; whether the template goes back to the other ReplicaSet; the pods and the ready pods of both; whether the
-    /// cluster is busy.
+    /// One test step: the seconds that pass, whether the template switches to the other ReplicaSet, the pods and the ready pods of both
+    /// sets, and whether the cluster is busy.
     type Step = (i64, bool, [i32; 4], bool);
 
     fn set(replicas: i32, ready: i32) -> ReplicaSet {
@@ -126,7 +127,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn batching_never_changes_the_result(steps in steps()) {
+        fn batching_never_changes_the_computed_deployment_status(steps in steps()) {
             prop_assert_eq!(history(&steps, true), history(&steps, false));
         }
     }

@@ -1,4 +1,4 @@
-//! Which replica set is the current one, how it is made, and how revisions are counted in annotations. Pure.
+//! Finds or builds a Deployment's current ReplicaSet, and counts revisions in annotations. Pure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ const HISTORY_LIMIT: usize = 2000;
 /// Longest name of an object.
 const NAME_LIMIT: usize = 253;
 
-/// The set of the current template (the oldest, should there be several) and all others.
+/// Splits the ReplicaSets into the one with the current template (the oldest, if there are several) and all others.
 pub(super) fn split(
     deployment: &Deployment,
     sets: &[Arc<ReplicaSet>],
@@ -125,7 +125,7 @@ pub(super) fn new_replica_set(deployment: &Deployment, old: &[ReplicaSet]) -> Ou
     Ok(set)
 }
 
-/// The existing new set with annotations and minReadySeconds as they should be; none if they are.
+/// Returns the existing new ReplicaSet with updated annotations and `minReadySeconds`, or `None` if they are up to date.
 pub(super) fn synced(deployment: &Deployment, set: &ReplicaSet, next: i64) -> Option<ReplicaSet> {
     let mut changed = set.clone();
     annotate(
@@ -150,7 +150,7 @@ pub(super) fn synced(deployment: &Deployment, set: &ReplicaSet, next: i64) -> Op
     (changed != *set).then_some(changed)
 }
 
-/// The set with another size; none if neither size nor annotations change.
+/// Returns the ReplicaSet scaled to `to`, or `None` if neither its size nor its annotations change.
 pub(super) fn scaled(deployment: &Deployment, set: &ReplicaSet, to: i32) -> Option<ReplicaSet> {
     let mut changed = set.clone();
     annotate_replicas(
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_set_is_recognized_and_carries_its_hash_everywhere() {
+    fn a_new_replica_set_matches_its_deployment_and_carries_the_template_hash() {
         let deployment = deployment();
         let set = new_replica_set(&deployment, &[]).expect("valid");
         assert!(is_of(&set, &deployment));
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn an_undo_raises_the_revision_and_remembers_the_former() {
+    fn an_undo_raises_the_revision_and_records_the_previous_one() {
         let deployment = deployment();
         let set = new_replica_set(&deployment, &[]).expect("valid");
         assert_eq!(synced(&deployment, &set, 1), None, "nothing to do");

@@ -1,4 +1,4 @@
-//! What a deployment says about itself: counts, and the Available, Progressing and ReplicaFailure conditions. Pure.
+//! Computes a Deployment's status: its counts, and the Available, Progressing and ReplicaFailure conditions. Pure.
 
 use std::time::Duration;
 
@@ -17,14 +17,14 @@ const COMPLETE: &str = "NewReplicaSetAvailable";
 const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 const PAUSED: &str = "DeploymentPaused";
 
-/// Whether a report assesses the rollout's progress.
+/// Whether computing a status reassesses the rollout's progress or keeps the existing assessment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
     Estimate,
     Keep,
 }
 
-/// All updated, all available, nothing old left.
+/// Returns whether the rollout is complete: all replicas are updated and available, and no old ones remain.
 pub(super) fn is_complete(deployment: &Deployment) -> bool {
     deployment
         .status
@@ -71,7 +71,7 @@ fn deadline(deployment: &Deployment, condition: &DeploymentCondition) -> Option<
     ))
 }
 
-/// When a rollout that makes no progress has to be looked at again.
+/// Returns the time until a rollout that makes no progress must be checked against its progress deadline.
 pub(super) fn until_deadline(
     deployment: &Deployment,
     status: &DeploymentStatus,
@@ -89,7 +89,7 @@ pub(super) fn until_deadline(
     Some(until(now, deadline(deployment, condition)?) + Duration::from_secs(1))
 }
 
-/// Writes statuses as of one moment.
+/// Computes Deployment statuses at one fixed point in time.
 pub(super) struct Reporter {
     now: Timestamp,
 }
@@ -190,7 +190,7 @@ impl Reporter {
         (deployment.status.as_ref() != Some(&status)).then_some(status)
     }
 
-    /// The whole status.
+    /// Computes the Deployment's complete status.
     pub(super) fn status(
         &self,
         deployment: &Deployment,
@@ -335,7 +335,7 @@ fn has_progressed(old: Option<&DeploymentStatus>, new: &DeploymentStatus) -> boo
         || count(new.available_replicas) > count(old.available_replicas)
 }
 
-/// A replica set's failure, the new set's before any other's.
+/// Returns the ReplicaFailure condition of one of the ReplicaSets, preferring that of the new set.
 fn replica_failure(new: Option<&ReplicaSet>, all: &[&ReplicaSet]) -> Option<DeploymentCondition> {
     let failure = |set: &ReplicaSet| {
         let condition = set
@@ -461,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn pausing_and_resuming_are_noted_once() {
+    fn pausing_and_resuming_are_each_recorded_once_in_the_status() {
         let mut paused = deployment(true);
         let status = Reporter::new(at(1))
             .pause_or_resume(&paused)
@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn terminating_pods_are_counted_beside_a_set_that_is_new() {
+    fn terminating_pods_are_counted_even_if_a_new_replica_set_has_no_status_yet() {
         let with = |observed, terminating| {
             let mut set = set(0, 0);
             let status = set.status.get_or_insert_default();

@@ -24,15 +24,15 @@ use crate::support::{Meta, is_active, is_namespace_terminating, node_name};
 
 /// On a generated claim: the entry of `spec.resourceClaims` that it was made for.
 const POD_CLAIM_NAME: &str = "resource.kubernetes.io/pod-claim-name";
-/// Of a `generateName`, so that names have at most 63 characters.
+/// The maximum length of a `generateName`, so that generated names have at most 63 characters.
 const PREFIX_LIMIT: usize = 57;
-/// Pods by the claims and the templates that their spec names.
+/// The name of the index of pods by the claims and templates that their spec names.
 const BY_SOURCE: &str = "resource claim source";
 
-/// The names of the claims that were made in this term, by the pod's uid and entry. The informer may not show them yet.
+/// The names of the claims that were created in this leadership term, by pod UID and entry. The informer may not show them yet.
 type Created = Mutex<HashMap<String, BTreeMap<String, String>>>;
 
-/// Keys are those of pods.
+/// Starts the controller that gives pods their ResourceClaims. Its queue holds the keys of pods.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let pods = context.informer::<Pod>();
     let claims = context.informer::<ResourceClaim>();
@@ -131,7 +131,8 @@ impl Controller for PodClaims {
 }
 
 impl PodClaims {
-    /// The name of the entry's claim, which is made if there is none. None for an entry that needs no generated claim.
+    /// Returns the name of the entry's generated claim, creating the claim if it does not exist. Returns `None` if the entry needs no
+    /// generated claim.
     async fn generated(&self, pod: &Pod, entry: &PodResourceClaim) -> Outcome<Option<String>> {
         let named = ClaimName::of(pod, entry);
         let template = entry.resource_claim_template_name.as_deref();
@@ -190,7 +191,8 @@ impl PodClaims {
         Ok(Some(claim.name().to_owned()))
     }
 
-    /// Whether the pod has a claim of this name. Only the API can say that it has not.
+    /// Returns whether a claim of this name exists and belongs to the pod. If the informer lacks it, the API is asked, because only the API
+    /// can confirm its absence.
     async fn exists(&self, pod: &Pod, name: &str) -> Outcome<bool> {
         if let Some(claim) = self.claims.get(&ObjectKey::new(pod.namespace(), name)) {
             return Ok(is_made_for(&claim, pod));
@@ -241,7 +243,8 @@ fn from_template(pod: &Pod, entry: &str, template: &ResourceClaimTemplate) -> Re
     }
 }
 
-/// Names that are too long together are shortened in proportion. Both are ASCII.
+/// Builds a `generateName` from the pod's and the entry's names, shortening both in proportion if they are too long together. Both are
+/// ASCII.
 fn name_prefix(pod: &str, entry: &str) -> String {
     let whole = format!("{pod}-{entry}-");
     if whole.len() <= PREFIX_LIMIT {
@@ -258,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_names_are_shortened_in_proportion() {
+    fn long_claim_name_prefixes_are_shortened_in_proportion() {
         assert_eq!(name_prefix("web", "gpu"), "web-gpu-");
         let prefix = name_prefix(&"p".repeat(63), &"c".repeat(63));
         assert_eq!(prefix, format!("{}-{}", "p".repeat(28), "c".repeat(28)));

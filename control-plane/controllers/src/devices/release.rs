@@ -16,10 +16,10 @@ use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::Outcome;
 use crate::support::{Meta, set_finalizer};
 
-/// Claims by the uids of their consumers.
+/// The name of the index of claims by the UIDs of their consumers.
 const BY_CONSUMER: &str = "consumer";
 
-/// Keys are those of claims.
+/// Starts the controller that releases ResourceClaims. Its queue holds the keys of claims.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let pods = context.informer::<Pod>();
     let claims = context.informer::<ResourceClaim>();
@@ -100,7 +100,8 @@ impl Controller for Release {
 }
 
 impl Release {
-    /// Consumers of other kinds are their controllers' business.
+    /// Returns whether a consumer still needs its reservation. Consumers other than pods always do, because their own controllers release
+    /// them.
     async fn still_needs(
         &self,
         namespace: &str,
@@ -131,7 +132,7 @@ impl Release {
         }
     }
 
-    /// The claim of a pod that is gone is left to the garbage collector.
+    /// Returns whether the claim's owning pod is done. The claim of a deleted pod is left to the garbage collector.
     fn owner_is_done(&self, claim: &ResourceClaim) -> bool {
         owning_pod(claim).is_some_and(|owner| {
             let pod = self

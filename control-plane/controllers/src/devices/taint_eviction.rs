@@ -1,6 +1,6 @@
-//! Deletes pods that use a device whose NoExecute taint their claim does not tolerate, or no longer.
+//! Deletes pods that use a device with a NoExecute taint that their claim does not tolerate, or no longer tolerates.
 //!
-//! Time is counted from when the taint was added, so a new leader goes on counting where the old one stopped.
+//! Time is counted from when the taint was added, so a new leader continues the countdown of the old one.
 //!
 //! Upstream: `pkg/controller/devicetainteviction`.
 
@@ -25,12 +25,12 @@ use crate::error::Outcome;
 use crate::support::{Meta, is_active, node_name};
 use crate::taint_eviction::delete_disrupted;
 
-/// Slices and allocated claims by `DRIVER/POOL`.
+/// The name of the index of ResourceSlices and allocated claims by `DRIVER/POOL`.
 const BY_POOL: &str = "pool";
-/// The same for slices with a NoExecute taint: most pools have none.
+/// The name of the index of ResourceSlices with a NoExecute taint by `DRIVER/POOL`. Most pools have no such taint.
 const BY_TAINTED_POOL: &str = "tainted pool";
 
-/// Keys are those of pods.
+/// Starts the device taint eviction controller. Its queue holds the keys of pods.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let pods = context.informer::<Pod>();
     let claims = context.informer::<ResourceClaim>();
@@ -109,14 +109,14 @@ struct DeviceTaintEviction {
     pods: Informer<Pod>,
     claims: Informer<ResourceClaim>,
     slices: Informer<ResourceSlice>,
-    /// With the uid of each pod.
+    /// The eviction state of each pod, with the pod's UID.
     evictions: Mutex<HashMap<ObjectKey, (String, Eviction)>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Eviction {
     Scheduled,
-    /// The informer may not show the deletion yet.
+    /// The pod was deleted, although the informer may not show that yet.
     Done,
 }
 
@@ -197,7 +197,7 @@ impl DeviceTaintEviction {
     }
 }
 
-/// None for ever.
+/// Returns the time until which the tolerations tolerate the taint, or `None` if they do so forever.
 fn tolerated_until(
     taint: &DeviceTaint,
     tolerations: &[DeviceToleration],
@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_stay_as_long_as_their_claims_tolerate() {
+    fn pods_stay_as_long_as_their_claims_tolerate_a_device_taint() {
         let taint =
             json!({"key": "hot", "effect": "NoExecute", "timeAdded": "1970-01-01T00:01:40Z"});
         let taint: DeviceTaint = serde_json::from_value(taint).unwrap();

@@ -17,7 +17,7 @@ const DISRUPTION_ALLOWED: &str = "DisruptionAllowed";
 /// A pod whose eviction was granted counts as gone for this long, even if it is still there.
 const DELETION_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
 
-/// What a budget is measured against.
+/// The expected pod counts against which a budget is measured.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Expected {
     pub(super) pods: i32,
@@ -26,13 +26,14 @@ pub(super) struct Expected {
     pub(super) unmanaged: Vec<String>,
 }
 
-/// Whether the budget is a share of what the pods' controllers ask for.
+/// Returns whether the budget is relative to the desired replicas of the pods' controllers.
 pub(super) fn needs_scale(budget: &PodDisruptionBudget) -> bool {
     let spec = budget.spec.clone().unwrap_or_default();
     spec.max_unavailable.is_some() || matches!(spec.min_available, Some(IntOrString::String(_)))
 }
 
-/// `total` is the sum of scales when they are needed, else the number of pods.
+/// Computes the budget's expected pod counts. `total` is the sum of the controllers' scales if the budget needs them, and otherwise the
+/// number of pods.
 pub(super) fn expected(
     budget: &PodDisruptionBudget,
     total: i32,
@@ -52,7 +53,7 @@ pub(super) fn expected(
     })
 }
 
-/// Granted evictions that still count, and when the next one stops to.
+/// Returns the granted evictions that still count, and the time at which the next of them expires.
 pub(super) fn disrupted_pods(
     budget: &PodDisruptionBudget,
     pods: &[Arc<Pod>],
@@ -133,7 +134,8 @@ pub(super) fn status(
     }
 }
 
-/// The status of a budget that could not be worked out: nothing is allowed. Its numbers stay those of the observed generation.
+/// Returns the status of a budget that could not be computed, which allows no disruptions. Its counts stay those of the observed
+/// generation.
 pub(super) fn failed(
     budget: &PodDisruptionBudget,
     message: &str,
@@ -238,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn budgets() {
+    fn budgets_compute_the_desired_healthy_pods_and_allowed_disruptions() {
         check(json!({"minAvailable": 2}), 0, 3, 0, (2, 1));
         check(json!({"minAvailable": 2}), 0, 1, 2, (2, 0));
         check(json!({"minAvailable": "50%"}), 5, 5, 0, (3, 2));
@@ -277,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_allows_nothing_and_does_not_observe_the_generation() {
+    fn a_failed_sync_allows_no_disruptions_and_keeps_the_observed_generation() {
         let budget = json!({"metadata": {"generation": 2}, "status": {"observedGeneration": 1, "disruptionsAllowed": 3}});
         let budget = serde_json::from_value(budget).expect("a budget");
         let status = failed(&budget, "why", Timestamp::UNIX_EPOCH);

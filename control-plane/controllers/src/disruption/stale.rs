@@ -1,4 +1,4 @@
-//! Pods that were to be taken down and stayed: after a while their condition `DisruptionTarget` does not say so any more.
+//! Resets the stale `DisruptionTarget` condition of pods that were marked for disruption but never deleted.
 
 use std::sync::Arc;
 
@@ -12,9 +12,9 @@ use crate::context::{Context, Controller, Queue, after, until};
 use crate::error::Outcome;
 use crate::support::{Meta, is_terminal};
 
-/// Whoever sets the condition deletes the pod at once.
+/// The age at which a `DisruptionTarget` condition is stale. Whoever sets the condition normally deletes the pod at once.
 const TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
-/// The pod's node ends it in its own time.
+/// The condition reason with which the kubelet marks a pod that it terminates itself. Such a condition never becomes stale.
 const BY_NODE: &str = "TerminationByKubelet";
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -40,7 +40,7 @@ struct StaleDisruptions {
     pods: Informer<Pod>,
 }
 
-/// When the pod's condition is out of date, if it has one that can be.
+/// Returns when the pod's `DisruptionTarget` condition becomes stale, if it has one that can.
 fn stale_at(pod: &Pod) -> Option<Timestamp> {
     let conditions = pod.status.as_ref()?.conditions.as_ref()?;
     let target = conditions.iter().find(|c| c.type_ == "DisruptionTarget")?;
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_pod_that_stays_has_a_stale_condition() {
+    fn only_a_pod_that_is_not_terminated_has_a_stale_disruption_condition() {
         let check = |status: &str, reason: &str, phase: &str, expect: Option<i64>| {
             let pod = json!({"status": {"phase": phase, "conditions": [{"type": "DisruptionTarget",
                 "status": status, "reason": reason, "lastTransitionTime": "1970-01-01T00:01:00Z"}]}});

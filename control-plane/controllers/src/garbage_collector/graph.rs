@@ -1,7 +1,7 @@
-//! Who owns whom, as far as the watched resources tell. Pure: changes in, uids to look at out.
+//! The ownership graph, as far as the watched resources show it. Pure: it takes changes and returns the UIDs to reconcile.
 //!
-//! An owner reference means an object only if group, kind, name, namespace and uid all agree. What is learned from a wrong
-//! reference never counts for another one with the same uid.
+//! An owner reference matches an object only if group, kind, name, namespace and UID all agree. What is learned from a wrong reference
+//! never applies to another reference with the same UID.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fmt;
@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use super::{FOREGROUND, ORPHAN};
 use crate::resources::Metadata;
 
-/// One object, or where an owner reference says that it is.
+/// The identity of an object, or of the owner that a reference names.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Identity {
     pub(super) group: String,
@@ -34,7 +34,7 @@ impl Identity {
         }
     }
 
-    /// Whether a dependent in `namespace` means this object by its reference.
+    /// Returns whether `reference`, held by a dependent in `namespace`, refers to this object.
     fn is_meant(&self, reference: &OwnerReference, namespace: &str) -> bool {
         self.uid == reference.uid
             && self.name == reference.name
@@ -59,15 +59,15 @@ impl fmt::Display for Identity {
     }
 }
 
-/// How far an object's deletion has come.
+/// The phase of an object's deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Living,
-    /// It waits until its dependents are deleted.
+    /// The object is waiting until its dependents are deleted.
     DeletingDependents,
-    /// It waits until its dependents no longer refer to it.
+    /// The object is waiting until its dependents no longer refer to it.
     Orphaning,
-    /// It waits for somebody else.
+    /// The object is being deleted, and is waiting for something other than the garbage collector.
     Deleting,
 }
 
@@ -110,14 +110,14 @@ impl Node {
 #[derive(Default)]
 struct Referrers {
     uids: BTreeSet<String>,
-    /// Where that owner is known not to be.
+    /// The identities under which that owner is known not to exist.
     absent: HashSet<Identity>,
 }
 
 /// All objects by uid.
 #[derive(Default)]
 pub(super) struct Graph {
-    /// Boxed, since up to half of a table is empty.
+    /// The objects by UID. They are boxed, because up to half of a hash table's slots are empty.
     nodes: HashMap<String, Box<Node>>,
     referrers: HashMap<String, Referrers>,
 }
@@ -127,13 +127,13 @@ impl Graph {
         self.nodes.get(uid).map(AsRef::as_ref)
     }
 
-    /// The object that a dependent in `namespace` means by its reference.
+    /// Returns the object to which `reference`, held by a dependent in `namespace`, refers.
     pub(super) fn owner(&self, reference: &OwnerReference, namespace: &str) -> Option<&Node> {
         let node = self.get(&reference.uid);
         node.filter(|node| node.identity.is_meant(reference, namespace))
     }
 
-    /// Whether all owners of the object are here and keep it.
+    /// Returns whether all of the object's owners are in the graph and keep it alive.
     pub(super) fn is_kept(&self, node: &Node) -> bool {
         node.owners.iter().all(|reference| {
             let owner = self.owner(reference, &node.identity.namespace);
@@ -141,7 +141,7 @@ impl Graph {
         })
     }
 
-    /// The objects that are not kept.
+    /// Returns the UIDs of the objects whose owners do not all keep them alive.
     pub(super) fn in_doubt(&self) -> Vec<String> {
         let nodes = self.nodes.values().filter(|node| !self.is_kept(node));
         nodes.map(|node| node.identity.uid.clone()).collect()
@@ -157,7 +157,8 @@ impl Graph {
         uids.filter_map(|uid| self.get(uid))
     }
 
-    /// Whether a dependent must go before the owner may. One that waits for the owner itself, in a cycle, need not.
+    /// Returns whether a dependent must be deleted before the owner can be. A dependent that itself waits for the owner, in a cycle, does
+    /// not block it.
     pub(super) fn is_blocked(&self, owner: &Node) -> bool {
         let mut waiting = HashSet::new();
         let mut next = vec![owner];
@@ -193,7 +194,7 @@ impl Graph {
         }
     }
 
-    /// The object exists in this form. Returns the uids that have to be looked at.
+    /// Adds or updates an object. Returns the UIDs that must be reconciled.
     pub(super) fn apply(&mut self, identity: Identity, metadata: Metadata) -> BTreeSet<String> {
         let uid = identity.uid.clone();
         let node = Node {
@@ -226,7 +227,7 @@ impl Graph {
         affected
     }
 
-    /// The object is deleted, or no longer watched. Returns the uids that have to be looked at.
+    /// Removes an object that was deleted or is no longer watched. Returns the UIDs that must be reconciled.
     pub(super) fn remove(&mut self, identity: &Identity) -> BTreeSet<String> {
         let mut affected = BTreeSet::new();
         // An aggregated API may show another resource's objects, uids included.
@@ -244,7 +245,7 @@ impl Graph {
         affected
     }
 
-    /// Takes the object off the owners that it had, except for those that it `keeps`.
+    /// Unlinks the object from its previous owners, except for those in `keeps`.
     fn unlink(&mut self, old: &Node, keeps: &[OwnerReference], affected: &mut BTreeSet<String>) {
         let keeps: HashSet<&str> = keeps.iter().map(|r| r.uid.as_str()).collect();
         for OwnerReference { uid, .. } in &old.owners {
@@ -311,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn only_dependents_without_their_owner_are_looked_at() {
+    fn only_dependents_whose_owner_is_missing_are_queued() {
         let (graph, owned) = (&mut Graph::default(), || owned_by("owner", false));
         assert_eq!(apply(graph, "early", "ns", owned()), "early");
         assert_eq!(apply(graph, "owner", "ns", json!({})), "");
@@ -322,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn absence_counts_for_the_whole_reference_and_while_it_is_referred_to() {
+    fn an_absent_owner_is_recorded_per_full_reference_and_only_while_referenced() {
         let (graph, right) = (&mut Graph::default(), reference("owner", false));
         let typo = OwnerReference {
             name: "typo".into(),
@@ -342,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn a_foreground_deletion_waits_for_what_blocks_it() {
+    fn a_foreground_deletion_waits_for_blocking_dependents() {
         let graph = &mut Graph::default();
         apply(graph, "owner", "ns", json!({}));
         apply(graph, "blocking", "ns", owned_by("owner", true));
@@ -355,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cycle_of_foreground_deletions_does_not_wait_for_itself() {
+    fn a_cycle_of_foreground_deletions_does_not_deadlock() {
         let graph = &mut Graph::default();
         apply(graph, "a", "ns", deleting(FOREGROUND, owned_by("c", true)));
         apply(graph, "b", "ns", deleting(FOREGROUND, owned_by("a", true)));
@@ -366,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn orphaning_is_noticed_once() {
+    fn an_orphaning_owner_is_queued_only_once() {
         let (graph, orphaning) = (&mut Graph::default(), || deleting(ORPHAN, json!({})));
         apply(graph, "owner", "ns", json!({}));
         assert_eq!(apply(graph, "owner", "ns", orphaning()), "owner");

@@ -23,28 +23,28 @@ use crate::resources::{ApiResource, Discovered, Metadata, discover};
 
 const CRDS: &str = "customresourcedefinitions.apiextensions.k8s.io";
 const API_SERVICES: &str = "apiservices.apiregistration.k8s.io";
-/// Discovery may lag behind a change, so it is read again after this time, which doubles up to the resync period.
+/// The initial delay before discovery is read again, because it may lag behind a change. The delay doubles up to the resync period.
 const FIRST_RESYNC: Duration = Duration::from_secs(1);
 const RESYNC: Duration = Duration::from_secs(30);
 /// Discovery is read at most this often: an operator installs dozens of CRDs at once.
 const DISCOVERY_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a new watch is waited for, as upstream does: one API that hangs must not stop all collection.
+/// The timeout for a new watch to sync, as in upstream. One API that hangs must not stop all garbage collection.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
-/// Deleted CRDs that are remembered.
+/// The maximum number of deleted CRDs that are remembered.
 const DELETED_CRDS_LIMIT: usize = 10_000;
 
 /// Group and kind.
 type GroupKind = (String, String);
 
-/// What the watches have shown.
+/// The state that the garbage collector's watches have observed.
 #[derive(Default)]
 pub(super) struct Observed {
     pub(super) graph: Mutex<Graph>,
-    /// As discovery last listed them.
+    /// The resources as discovery last listed them.
     resources: RwLock<Vec<ApiResource>>,
-    /// The names of CRDs that were seen to go.
+    /// The names of the CRDs whose deletion was observed, by group and kind.
     deleted_crds: Mutex<HashMap<GroupKind, String>>,
-    /// Until when the graph may lack objects; none before the first discovery.
+    /// The deadline until which the graph may still be incomplete, or `None` before the first discovery.
     syncing_until: watch::Sender<Option<Instant>>,
 }
 
@@ -63,7 +63,7 @@ impl Observed {
         }
     }
 
-    /// The resource that served the object's kind a moment ago.
+    /// Returns the resource that served the object's kind at the last discovery.
     pub(super) fn resource(&self, object: &Identity) -> Option<ApiResource> {
         let resources = self.resources.read();
         resources.iter().find(|r| serves(r, object)).cloned()
@@ -80,7 +80,7 @@ pub(super) fn serves(resource: &ApiResource, object: &Identity) -> bool {
     resource.group == object.group && resource.kind == object.kind && resource.can("get")
 }
 
-/// Why the graph is no longer kept current.
+/// The error for a watch that has ended, after which the graph is no longer kept current.
 #[derive(Debug, thiserror::Error)]
 #[error("the watch of {0} ended")]
 pub(super) struct WatchEnded(Arc<str>);
@@ -116,7 +116,7 @@ pub(super) async fn run(
     }
 }
 
-/// What discovery says now, after each change, and now and then.
+/// Returns a stream of discovery results: one now, one after each change, and more periodically.
 fn discoveries(client: Client, changed: Arc<Notify>) -> impl Stream<Item = Discovered> {
     stream::unfold(Duration::ZERO, move |mut wait| {
         let (client, changed) = (client.clone(), changed.clone());
@@ -143,11 +143,11 @@ struct Monitors {
     client: Client,
     observed: Arc<Observed>,
     queue: Queue,
-    /// Discovery may have changed.
+    /// Notified when discovery may have changed.
     changed: Arc<Notify>,
-    /// By `PLURAL.GROUP`.
+    /// The running watches, by `PLURAL.GROUP`.
     running: HashMap<Arc<str>, Monitor>,
-    /// The events of all watches; none for the end of one.
+    /// The merged events of all watches. `None` marks the end of a watch.
     events: SelectAll<BoxStream<'static, (Arc<str>, Option<RawEvent>)>>,
     /// The kind of each CRD, by name.
     crds: HashMap<String, GroupKind>,
@@ -160,7 +160,7 @@ struct Monitor {
     uids: HashMap<ObjectKey, String>,
     /// Objects that a restarted watch has not confirmed yet.
     unconfirmed: HashSet<ObjectKey>,
-    /// None once it has delivered all that was there.
+    /// The deadline for the watch's initial list, or `None` once that is complete.
     syncing_until: Option<Instant>,
 }
 
@@ -175,7 +175,8 @@ impl Monitor {
         }
     }
 
-    /// A watch outlives a change of versions, and a group's failure to say what it serves.
+    /// Returns whether the watch continues after this discovery result. It survives a change of versions, and a failed discovery of its
+    /// group.
     fn goes_on(&self, found: &Discovered) -> bool {
         let own = &self.resource;
         let mut resources = found.resources.iter();
@@ -231,7 +232,7 @@ impl Monitors {
             .push(events.map(move |event| (name.clone(), event)).boxed());
     }
 
-    /// Forgets the resource's objects. Whether they still exist is found out when their dependents are looked at.
+    /// Stops watching a resource and forgets its objects. Whether they still exist is checked when their dependents are reconciled.
     fn stop(&mut self, name: &str) {
         let Some(mut monitor) = self.running.remove(name) else {
             return;
@@ -343,7 +344,7 @@ impl Monitors {
         self.look_at_all_in_doubt();
     }
 
-    /// What waits for a kind to come or go need not wait for its backoff.
+    /// Queues all objects whose owners are in doubt, so that those waiting for a kind to appear or disappear skip their backoff.
     fn look_at_all_in_doubt(&self) {
         let uids = self.observed.graph.lock().in_doubt();
         self.look_at(BTreeSet::from_iter(uids));
@@ -354,7 +355,8 @@ impl Monitors {
     }
 }
 
-/// Events own nothing and are owned by nothing, but there are many of them.
+/// Returns whether the garbage collector watches this resource. Events are skipped: they own nothing and have no owners, but there are many
+/// of them.
 fn is_watched(resource: &ApiResource) -> bool {
     let ignored =
         resource.plural == "events" && matches!(resource.group.as_str(), "" | "events.k8s.io");

@@ -1,6 +1,6 @@
-//! The garbage collector's requests, for objects of any kind, and what counts as proof that an owner is gone.
+//! The garbage collector's API requests for objects of any kind, and the rules for proving that an owner is gone.
 //!
-//! A 404 alone is none: the path may be that of a version or a scope that is no longer served.
+//! A 404 alone is no proof, because the path may be that of a version or a scope that is no longer served.
 
 use std::sync::Arc;
 
@@ -17,11 +17,11 @@ use crate::resources::{self, ApiResource, Metadata, discover_group};
 const JSON: &str = "application/json";
 const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
-/// What was found behind an owner reference.
+/// The result of looking up an owner reference.
 pub(super) enum Owner {
     Exists(Box<Metadata>),
     Absent,
-    /// Its kind is namespaced and its dependent is not, so nobody can say where to look.
+    /// The owner's kind is namespaced but its dependent is not, so the owner cannot be located.
     WithoutNamespace,
 }
 
@@ -31,13 +31,16 @@ pub(super) struct Objects {
 }
 
 impl Objects {
-    /// The object as it is now; none if it is gone.
+    /// Fetches the object's current metadata, or returns `None` if the object is gone.
     pub(super) async fn get(&self, object: &Identity) -> Outcome<Option<Metadata>> {
         Ok(self.get_as(&self.resource(object)?, object).await?)
     }
 
+    /// Looks up an owner through the API.
+    ///
     /// # Errors
-    /// Where it cannot be told whether the owner exists, as for a kind that is not served now.
+    ///
+    /// Fails if it cannot be determined whether the owner exists, as for a kind that is not currently served.
     pub(super) async fn find_owner(&self, owner: &Identity) -> Outcome<Owner> {
         if !path_segment_errors(&owner.name).is_empty() {
             return Ok(Owner::Absent);
@@ -168,7 +171,7 @@ impl Objects {
         }
     }
 
-    /// Whether the CRD of the object's kind was seen to go, and has not come back.
+    /// Returns whether the CRD of the object's kind was observed to be deleted and has not been recreated.
     async fn is_crd_deleted(&self, object: &Identity) -> Result<bool, Status> {
         let Some(name) = self.observed.deleted_crd(object) else {
             return Ok(false);

@@ -1,4 +1,4 @@
-//! Accounts for pods that have ended, in steps of which each may be the last before a crash.
+//! Accounts for finished pods, in steps that are each safe against a crash.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::{JobController, Sync, metrics, policy, resource_version};
 use crate::error::{Error, Outcome};
 use crate::support::{Meta, count, join_in_turns, nonzero, phase};
 
-/// Pods accounted for in one go: their uids stay below 20 KB.
+/// The maximum number of pods that are accounted for at once, so that their UIDs stay below 20 KB.
 const MAX_UNCOUNTED: usize = 500;
 
 impl JobController {
@@ -54,7 +54,7 @@ impl JobController {
         failure.map_or(Ok(()), Err)
     }
 
-    /// Takes the finalizers off; `tracked` keeps those where that did not work.
+    /// Removes the pods' finalizers. Pods for which that failed remain in `tracked`.
     async fn release(
         &self,
         key: &ObjectKey,
@@ -147,7 +147,8 @@ impl JobController {
     }
 }
 
-/// Names the pods that have ended in the status. Returns those whose finalizer may then be removed, and whether these are all.
+/// Lists finished pods as uncounted in the job's status. Returns the pods whose finalizer may then be removed, and whether no others
+/// remain.
 pub(super) fn list_uncounted(sync: &mut Sync) -> (Vec<Arc<Pod>>, bool) {
     let completions = completions(&sync.job).unwrap_or(0);
     let indexed = is_indexed(&sync.job);
@@ -246,7 +247,7 @@ fn write_counts(sync: &mut Sync) {
     }
 }
 
-/// Announces the end before finalizers are removed, and returns the condition that comes after.
+/// Adds the interim condition that announces the job's end before finalizers are removed, and returns the final condition that follows it.
 fn interim(
     job: &mut Job,
     verdict: JobCondition,

@@ -19,14 +19,14 @@ pub(super) const FAILURE_TARGET: &str = "FailureTarget";
 pub(super) const SUCCESS_CRITERIA_MET: &str = "SuccessCriteriaMet";
 const SUSPENDED: &str = "Suspended";
 
-/// How many pods have ended, counted in the status or not yet.
+/// The numbers of finished pods, whether or not the status counts them yet.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct PodCounts {
     pub(super) succeeded: i32,
     pub(super) failed: i32,
-    /// Indexes that the status names as done, with those that are not accounted for yet.
+    /// The indexes that the status lists as completed, plus those of succeeded pods that are not accounted for yet.
     pub(super) succeeded_indexes: BTreeSet<i32>,
-    /// Only with a backoff limit per index.
+    /// The failed indexes. Set only for a job with `backoffLimitPerIndex`.
     pub(super) failed_indexes: Option<BTreeSet<i32>>,
 }
 
@@ -52,7 +52,7 @@ pub(super) fn is_suspended(job: &Job) -> bool {
     job.spec.as_ref().and_then(|s| s.suspend).unwrap_or(false)
 }
 
-/// The job as it is in the cluster, with what this reconciliation has already put into its status.
+/// Returns a copy of the job's status, including the changes that this reconciliation has already made.
 pub(super) fn status(job: &Job) -> JobStatus {
     job.status.clone().unwrap_or_default()
 }
@@ -95,7 +95,7 @@ pub(super) fn success(now: Timestamp) -> JobCondition {
     )
 }
 
-/// When the job has been active for as long as it may.
+/// Returns the time at which the job exceeds its active deadline.
 pub(super) fn deadline(job: &Job) -> Option<Timestamp> {
     let seconds = job
         .spec
@@ -156,7 +156,7 @@ pub(super) fn count_pods(sync: &Sync) -> PodCounts {
     numbers
 }
 
-/// Whether the job ends now, and how; the interim conditions come first, in upstream's order of precedence.
+/// Returns the condition with which the job ends now, if it does. The interim conditions come first, in upstream's order of precedence.
 pub(super) fn verdict(sync: &Sync, now: Timestamp) -> Option<JobCondition> {
     let job = &sync.job;
     if let Some(met) = find(job, SUCCESS_CRITERIA_MET) {
@@ -229,7 +229,7 @@ fn failure(sync: &Sync, now: Timestamp) -> Option<(&'static str, String)> {
         .then(|| ("FailedIndexes", "Job has failed indexes".into()))
 }
 
-/// Containers that restart in place count too.
+/// Returns whether the in-place restarts of the pods' containers exceed the backoff `limit`.
 fn restarts_exceed(sync: &Sync, spec: &JobSpec, limit: i32) -> bool {
     let policy = spec
         .template
@@ -260,7 +260,7 @@ fn restarts_exceed(sync: &Sync, spec: &JobSpec, limit: i32) -> bool {
     }
 }
 
-/// Whether all that was asked for has been done.
+/// Returns whether the job has reached its required completions and has no active pods.
 pub(super) fn is_complete(sync: &Sync) -> bool {
     let done = match completions(&sync.job) {
         None => sync.numbers.succeeded > 0,
@@ -269,7 +269,7 @@ pub(super) fn is_complete(sync: &Sync) -> bool {
     done && sync.active_count == 0
 }
 
-/// Records that the job is suspended, or no longer. A resumed job's time starts again.
+/// Records that the job was suspended or resumed. Resuming resets the job's start time.
 pub(super) fn sync_suspension(job: &mut Job, now: Timestamp) -> Verdict {
     let suspended = is_suspended(job);
     let status = job.status.get_or_insert_default();

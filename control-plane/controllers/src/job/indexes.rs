@@ -23,7 +23,7 @@ pub(super) fn completion_index(pod: &Pod) -> Option<i32> {
         .filter(|index| *index >= 0)
 }
 
-/// Reads `1,3-5`; what is at or above `completions`, or is no number, is left out.
+/// Parses a set of indexes such as `1,3-5`, skipping entries that are not numbers or are at or above `completions`.
 pub(super) fn parse(text: &str, completions: i32) -> BTreeSet<i32> {
     let interval = |part: &str| -> Option<std::ops::Range<i32>> {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -33,7 +33,7 @@ pub(super) fn parse(text: &str, completions: i32) -> BTreeSet<i32> {
     text.split(',').filter_map(interval).flatten().collect()
 }
 
-/// Writes `1,3-5`.
+/// Formats a set of indexes as intervals, such as `1,3-5`.
 pub(super) fn format(indexes: &BTreeSet<i32>) -> String {
     let mut text = String::new();
     let mut rest = indexes.iter().copied().peekable();
@@ -65,7 +65,7 @@ pub(super) fn earlier_failures(pod: &Pod) -> i32 {
     annotated(pod, FAILURE_COUNT).saturating_add(annotated(pod, IGNORED_FAILURE_COUNT))
 }
 
-/// How often the index had failed, counted and ignored, when a successor of this failed pod starts.
+/// Returns the index's counted and ignored failures at the time when the replacement of this failed pod starts.
 pub(super) fn failure_counts_after(sync: &Sync, pod: Option<&Pod>) -> (i32, i32) {
     let Some(pod) = pod else { return (0, 0) };
     let policy = sync
@@ -84,7 +84,7 @@ pub(super) fn failure_counts_after(sync: &Sync, pod: Option<&Pod>) -> (i32, i32)
     }
 }
 
-/// Indexes that have failed too often; none without a backoff limit per index.
+/// Returns the indexes that have exceeded their backoff limit, or `None` if the job has no `backoffLimitPerIndex`.
 pub(super) fn failed(sync: &Sync, known: &str) -> Option<BTreeSet<i32>> {
     let spec = sync.job.spec.as_ref()?;
     let limit = spec.backoff_limit_per_index?;

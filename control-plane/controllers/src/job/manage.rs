@@ -22,11 +22,11 @@ use crate::support::{
     owner_reference, pod_from_template, slow_start,
 };
 
-/// Names of indexed pods are host names plus five random characters.
+/// The maximum length of an indexed pod's name prefix. The name is the host name plus five random characters.
 const INDEXED_PREFIX_LIMIT: usize = 58;
 
 impl JobController {
-    /// One step towards the number of active pods that the job asks for; counts in `sync` follow.
+    /// Creates or deletes pods to move towards the job's desired number of active pods, and updates the counts in `sync`.
     pub(super) async fn manage(
         &self,
         key: &ObjectKey,
@@ -135,7 +135,7 @@ impl JobController {
         failure
     }
 
-    /// Deletes what still runs of a job that has ended. Returns how many are on their way out.
+    /// Deletes the active pods of a job that has ended. Returns how many are now terminating.
     pub(super) async fn delete_active(&self, sync: &mut Sync) -> (i32, Option<Error>) {
         let results = join_in_turns(
             sync.active
@@ -196,7 +196,7 @@ impl JobController {
     }
 }
 
-/// The failed pod of each index whose failure count its successor has to take over.
+/// Returns the last failed pod of an index, whose failure count its replacement inherits.
 fn last_failed(sync: &Sync, index: i32) -> Option<&Arc<Pod>> {
     let failed = sync
         .pods
@@ -207,7 +207,7 @@ fn last_failed(sync: &Sync, index: i32) -> Option<&Arc<Pod>> {
         .max_by_key(|p| (indexes::earlier_failures(p), finished_at(p)))
 }
 
-/// Indexes whose pause after a failure is over, and how long until the next one's is.
+/// Returns the indexes whose backoff after a failure has passed, and the time until the next backoff ends.
 pub(super) fn startable(
     sync: &Sync,
     pending: Vec<i32>,
@@ -230,7 +230,7 @@ pub(super) fn startable(
     (ready, waiting.into_iter().map(pause).min())
 }
 
-/// Whether the pod must stay until its successor has taken over its index's failure count.
+/// Returns whether the pod must be kept until its replacement has inherited the index's failure count.
 pub(super) fn awaits_successor(sync: &Sync, pod: &Pod) -> bool {
     let Some(failed) = &sync.numbers.failed_indexes else {
         return false;

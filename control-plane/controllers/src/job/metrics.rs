@@ -43,7 +43,7 @@ fn mode(job: &Job) -> &'static str {
     }
 }
 
-/// One sync, until it is dropped. It counts as an error unless it is told otherwise.
+/// Times one sync of a job until it is dropped. The sync counts as an error unless it is marked as successful.
 pub(super) struct SyncTimer {
     started: Instant,
     mode: &'static str,
@@ -61,7 +61,7 @@ impl SyncTimer {
         }
     }
 
-    /// `satisfied`: no earlier creation or deletion was awaited.
+    /// Records which action the sync took. `satisfied` means that no earlier creation or deletion was still expected.
     pub(super) fn acted(&mut self, sync: &super::Sync, satisfied: bool) {
         self.action = match sync
             .active_count
@@ -97,7 +97,7 @@ pub(super) fn finished(job: &Job, verdict: &JobCondition) {
     JOBS.with([mode(job), reason, result]).inc();
 }
 
-/// Counts the pods by which a Job's status has grown.
+/// Adds the increase of a Job's succeeded and failed pods to the metrics.
 pub(super) fn status_changed(old: &Job, new: &Job) {
     let counts = |job: &Job| {
         let counts = job.status.as_ref().map(|s| [s.succeeded, s.failed]);

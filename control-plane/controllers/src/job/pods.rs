@@ -17,17 +17,17 @@ use super::policy::only_replace_failed;
 use crate::context::{after, until};
 use crate::support::{Meta, PodSummary, condition, phase};
 
-/// Pause after the first failure; it doubles with each further one.
+/// The backoff after a job's first pod failure. It doubles with each further failure.
 const FAILURE_PAUSE: Duration = Duration::from_secs(10);
 const LONGEST_FAILURE_PAUSE: Duration = Duration::from_secs(600);
 
-/// A pod that is being deleted counts as failed, unless it is to be replaced only once it has really failed.
+/// Returns whether the pod counts as failed. A terminating pod does, unless the job replaces pods only once they have really failed.
 pub(super) fn is_failed(pod: &Pod, job: &Job) -> bool {
     phase(pod) == "Failed"
         || (!only_replace_failed(job) && pod.is_deleting() && phase(pod) != "Succeeded")
 }
 
-/// Pods that have ended and that neither the counters nor the uncounted lists know.
+/// The finished pods that are neither in the status counters nor in the uncounted lists yet.
 #[derive(Debug, Default)]
 pub(super) struct Finished {
     pub(super) succeeded: Vec<Arc<Pod>>,
@@ -63,7 +63,7 @@ pub(super) fn newly_finished(sync: &Sync) -> Finished {
     finished
 }
 
-/// Failures since the last success, to wait ever longer before the next pod.
+/// The pod failures since the last success, from which the backoff before the next pod is computed.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct FailureRecord {
     failures: u32,
@@ -71,7 +71,7 @@ pub(super) struct FailureRecord {
 }
 
 impl FailureRecord {
-    /// The record with these pods taken into account.
+    /// Returns the record updated with the `finished` pods.
     pub(super) fn with(mut self, finished: &Finished) -> Self {
         let last_success = finished.succeeded.iter().map(|p| finished_at(p)).max();
         if last_success.is_some() {
@@ -96,7 +96,7 @@ impl FailureRecord {
     }
 }
 
-/// What is left of the pause after the n-th failure.
+/// Returns the remaining backoff after `failures` failures, the last of which happened at `last`.
 pub(super) fn pause_left(failures: u32, last: Timestamp, now: Timestamp) -> Duration {
     let factor = 1u32
         .checked_shl(failures.saturating_sub(1))
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_double_until_a_success() {
+    fn the_pod_failure_backoff_doubles_until_a_success() {
         let at = |second| Timestamp::from_second(second).expect("in range");
         let failed = |all: &[i64]| Finished {
             failed: all.iter().map(|second| pod("Failed", *second)).collect(),

@@ -1,4 +1,4 @@
-//! A job's own rules about which failures count and which successes suffice. Pure.
+//! A job's pod failure policy and success policy. Pure.
 
 use std::collections::BTreeSet;
 
@@ -11,13 +11,13 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 use super::indexes;
 use crate::support::{Meta, count};
 
-/// What a failed pod means.
+/// The result of matching a failed pod against the pod failure policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PolicyMatch {
-    /// Towards the backoff limits.
+    /// Whether the failure counts towards the backoff limits.
     pub(super) counts: bool,
     pub(super) fails_index: bool,
-    /// Why the whole job fails.
+    /// The message with which the whole job fails, if it does.
     pub(super) fails_job: Option<String>,
 }
 
@@ -31,7 +31,7 @@ pub(super) fn only_replace_failed(job: &Job) -> bool {
         })
 }
 
-/// The first rule that matches decides; without one the failure counts.
+/// Matches a failed pod against the pod failure policy. The first matching rule decides, and without one the failure counts.
 pub(super) fn match_policy(policy: Option<&PodFailurePolicy>, pod: &Pod) -> PolicyMatch {
     let plain = PolicyMatch {
         counts: true,
@@ -66,7 +66,7 @@ pub(super) fn match_policy(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Poli
     plain
 }
 
-/// What matched, in words.
+/// Returns a description of what the rule matched in the pod, or `None` if it does not match.
 fn matched(rule: &PodFailurePolicyRule, status: &PodStatus, pod: &Pod) -> Option<String> {
     let (namespace, name) = (pod.namespace(), pod.name());
     if let Some(requirement) = &rule.on_exit_codes {
@@ -113,7 +113,7 @@ fn exit_code(
     (meant && code != 0 && matches).then_some(code)
 }
 
-/// Which rule of the success policy is met, in words.
+/// Returns a description of the success policy rule that is met, if any.
 pub(super) fn succeeds(
     policy: &SuccessPolicy,
     completions: i32,
@@ -148,7 +148,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_first_matching_rule_decides() {
+    fn the_first_matching_pod_failure_rule_decides() {
         let policy: PodFailurePolicy = serde_json::from_value(json!({"rules": [
             {"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]},
             {"action": "FailJob", "onExitCodes": {"operator": "In", "values": [42]}},
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn success_rules() {
+    fn success_policy_rules_are_met_by_the_required_indexes() {
         let check = |rule: serde_json::Value, succeeded: &str, expect: bool| {
             let policy: SuccessPolicy =
                 serde_json::from_value(json!({"rules": [rule]})).expect("a policy");

@@ -59,7 +59,7 @@ fn names(pods: &[Arc<Pod>]) -> String {
 }
 
 #[test]
-fn the_end_of_a_pod_is_the_best_time_that_is_known() {
+fn a_pods_finish_time_is_the_best_available_timestamp() {
     let container = |name: &str, end: Option<i64>| {
         let state = end.map(|end| json!({"terminated": {"exitCode": 1, "finishedAt": time(end)}}));
         json!({"name": name, "ready": false, "restartCount": 0, "image": "", "imageID": "", "state": state})
@@ -125,7 +125,7 @@ fn only_the_last_failed_pod_of_a_pending_index_keeps_its_finalizer() {
 }
 
 #[test]
-fn full_lists_of_uncounted_pods_are_worked_off() {
+fn full_lists_of_uncounted_pods_are_drained_in_batches() {
     let pods = (0..502).map(|at| pod(&at.to_string(), "Succeeded", json!({})));
     let pods: Vec<_> = pods.collect();
     for listed in [&pods[..0], &pods[2..]] {
@@ -154,7 +154,7 @@ fn a_deleted_pod_that_succeeds_completes_its_index() {
 }
 
 #[test]
-fn the_pods_that_have_worked_least_are_removed_first() {
+fn the_pods_with_the_least_progress_are_removed_first() {
     let ready = |name, since: i64, cost: &str| {
         let annotations = json!({"controller.kubernetes.io/pod-deletion-cost": cost});
         let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": time(since)});

@@ -7,10 +7,10 @@ use std::ops::RangeInclusive;
 /// The most nodes whose addresses a Service lists.
 const MAX_NODES: usize = 100;
 
-/// Protocol and number.
+/// A port's protocol and number.
 pub(super) type Port = (String, i32);
 
-/// What a Service asks for.
+/// The ports and addresses that a LoadBalancer Service requests.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Request {
     pub namespace: String,
@@ -18,16 +18,16 @@ pub(super) struct Request {
     /// For each of its families, whether that is IPv6.
     pub families: Vec<bool>,
     pub ports: BTreeSet<Port>,
-    /// Those of `ports` that it is served at already.
+    /// The subset of `ports` on which the Service is already served.
     pub granted: BTreeSet<Port>,
-    /// Those of the others that a pod or a NodePort has on the nodes, each with its user.
+    /// The Service's ports that are not granted yet and that a pod or a NodePort uses on the nodes, each with its user.
     pub occupied: BTreeMap<Port, String>,
     /// `spec.loadBalancerIP`, or an address for each family from MetalLB's annotation.
     pub requested: Vec<String>,
     pub selector: BTreeMap<String, String>,
     /// With `externalTrafficPolicy: Local`, the nodes that have its ready endpoints.
     pub local_nodes: Option<BTreeSet<String>>,
-    /// The addresses that it has.
+    /// The addresses that the Service currently has.
     pub current: Vec<IpAddr>,
 }
 
@@ -47,7 +47,7 @@ impl NodeAddresses {
     }
 }
 
-/// What there is to assign.
+/// The addresses that are available for assignment, and the addresses and ports that are excluded from it.
 #[derive(Debug, Default)]
 pub(super) struct Supply {
     pub pool: Vec<RangeInclusive<IpAddr>>,
@@ -58,7 +58,7 @@ pub(super) struct Supply {
     pub reserved_ports: BTreeSet<Port>,
 }
 
-/// Where a Service is served.
+/// The addresses and ports assigned to a Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Assignment {
     pub addresses: Vec<IpAddr>,
@@ -68,7 +68,8 @@ pub(super) struct Assignment {
 }
 
 impl Assignment {
-    /// Each pool address may be shared with other Services.
+    /// Returns the places at which this assignment occupies ports. Each pool address is a place of its own, because it may be shared with
+    /// other Services.
     fn places(&self) -> Vec<Place> {
         match self.place {
             Place::Pool(_) => self.addresses.iter().copied().map(Place::Pool).collect(),
@@ -77,7 +78,7 @@ impl Assignment {
     }
 }
 
-/// Where Services compete for ports.
+/// A scope within which Services compete for ports: all nodes, one node's address, or one pool address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Place {
     AllNodes,
@@ -121,7 +122,7 @@ pub(super) enum Unassigned {
 }
 
 impl Unassigned {
-    /// Of the condition and the Event.
+    /// Returns the reason for the Service's condition and Event.
     pub fn reason(&self) -> &'static str {
         match self {
             Self::PortInUse { .. } | Self::PortReserved(_) => "PortUnavailable",
@@ -132,9 +133,10 @@ impl Unassigned {
     }
 }
 
-/// One result for each request. Services keep the addresses and ports that they have; for the rest the first come first.
+/// Assigns addresses and ports, with one result per request. Services keep the addresses and ports that they have, and the rest go to the
+/// earliest request.
 ///
-/// A Service that is served and gains a port that is in use goes on without that port. A new one gets all its ports or none.
+/// A served Service that adds a port that is in use continues without that port. A new Service gets all its ports or none.
 pub(super) fn assign(requests: &[Request], supply: &Supply) -> Vec<Result<Assignment, Unassigned>> {
     let mut order: Vec<_> = requests.iter().enumerate().collect();
     order.sort_by_key(|(_, request)| {
@@ -186,10 +188,10 @@ impl Request {
     }
 }
 
-/// What the requests before have got.
+/// The addresses and ports that earlier requests have taken.
 struct Taken<'a> {
     supply: &'a Supply,
-    /// Addresses in some Service's status: free only once that has changed.
+    /// The addresses that are in some Service's status. They become free only after that status has changed.
     held: BTreeSet<IpAddr>,
     pool: BTreeMap<IpAddr, Vec<&'a Request>>,
     ports: BTreeMap<&'a Port, Vec<(&'a Request, Place)>>,
@@ -221,7 +223,7 @@ impl<'a> Taken<'a> {
         }
     }
 
-    /// Takes the addresses, and those of the ports that are free.
+    /// Reserves the addresses of `to`, and those of `ports` that are free.
     fn take(
         &mut self,
         request: &'a Request,
@@ -269,7 +271,7 @@ impl<'a> Taken<'a> {
         })
     }
 
-    /// An assignment without ports.
+    /// Chooses the addresses for a request, as an assignment without ports.
     fn addresses(&self, request: &Request) -> Result<Assignment, Unassigned> {
         let is_of_node =
             |address: &IpAddr| self.supply.nodes.values().any(|node| node.has(address));
@@ -314,8 +316,8 @@ impl<'a> Taken<'a> {
         })
     }
 
-    /// With a local policy those of nodes with endpoints, unless there is none. Where there are ExternalIPs, private addresses are left
-    /// out, as in k3s: external-dns would publish them.
+    /// Returns the node addresses for a Service. With a local traffic policy, these are the addresses of nodes with endpoints, if there are
+    /// any. If there are ExternalIPs, private addresses are left out, as in k3s, because external-dns would publish them.
     fn node_addresses(&self, request: &Request) -> Vec<IpAddr> {
         let ready = || self.supply.nodes.iter().filter(|(_, node)| node.is_ready);
         let local = request.local_nodes.as_ref();
@@ -364,7 +366,8 @@ impl<'a> Taken<'a> {
         Ok(request.families.iter().filter_map(of_family).collect())
     }
 
-    /// One node announces an address, so Services with a local policy can share it only if they select the same pods.
+    /// Returns whether the Service may use this pool address. One node announces an address, so Services with a local traffic policy can
+    /// share it only if they select the same pods.
     fn may_have(&self, request: &Request, address: IpAddr) -> bool {
         let shares = |other: &&Request| {
             let is_anywhere = other.local_nodes.is_none() && request.local_nodes.is_none();

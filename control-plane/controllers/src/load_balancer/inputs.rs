@@ -14,10 +14,11 @@ use crate::support::{Meta, is_ready_node};
 
 pub(super) const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 pub(super) const SERVICE_NAME: &str = "kubernetes.io/service-name";
-/// Agents set these two on their Nodes.
+/// The annotation in which an agent lists the pool addresses that its Node announces. Agents also set `SERVED`.
 const ANNOUNCED: &str = "xebec.io/announced-addresses";
 const SERVED: &str = "xebec.io/load-balancer-addresses";
-/// SSH, and the default ports of the store, of the service proxy's health checks and of metrics, which other machines may have kept.
+/// The TCP ports that no Service gets on the nodes: SSH, and the default ports of the store, of the service proxy's health checks and of
+/// metrics, which other machines may still use.
 const RESERVED_TCP_PORTS: [i32; 6] = [22, 2379, 2380, 10256, 10257, 10259];
 
 pub(super) fn port(protocol: Option<&str>, number: i32) -> Port {
@@ -32,7 +33,7 @@ pub(super) fn is_local(service: &Service) -> bool {
         == Some("Local")
 }
 
-/// `slices` are the Service's, and are asked for only if they matter.
+/// Builds a Service's request. `slices` returns the Service's EndpointSlices, and is called only if they are needed.
 pub(super) fn request(
     service: &Service,
     pool: &[RangeInclusive<IpAddr>],
@@ -88,7 +89,7 @@ pub(super) fn node_addresses(node: &Node, kind: &str) -> Vec<IpAddr> {
         .collect()
 }
 
-/// None if the node is not to serve.
+/// Returns a node's addresses, or `None` if the node is being deleted or is excluded from load balancers.
 pub(super) fn serving_addresses(node: &Node) -> Option<NodeAddresses> {
     (!node.is_deleting() && !node.labels().contains_key(EXCLUDED)).then(|| NodeAddresses {
         is_ready: is_ready_node(node),
@@ -98,7 +99,8 @@ pub(super) fn serving_addresses(node: &Node) -> Option<NodeAddresses> {
     })
 }
 
-/// The pool addresses that a node holds. One that is not Ready may be unable to say that it has lost them.
+/// Returns the pool addresses that a node announces. A node that is not Ready counts as announcing none, because it may be unable to report
+/// that it has lost them.
 pub(super) fn announced(node: &Node) -> Vec<IpAddr> {
     let listed = node.annotation(ANNOUNCED).filter(|_| is_ready_node(node));
     listed
@@ -108,7 +110,7 @@ pub(super) fn announced(node: &Node) -> Vec<IpAddr> {
         .collect()
 }
 
-/// `api_slices` are those of the Service `kubernetes`.
+/// Returns the ports on which nodes and masters must stay reachable. `api_slices` are the EndpointSlices of the Service `kubernetes`.
 pub(super) fn reserved_ports(
     nodes: &[Arc<Node>],
     api_slices: &[Arc<EndpointSlice>],

@@ -17,7 +17,7 @@ fn metallb<'a>(service: &'a Service, name: &str) -> Option<&'a str> {
         .find_map(|domain| service.annotation(&format!("{domain}/{name}")))
 }
 
-/// Those of the annotation `loadBalancerIPs`, if the pool has them all.
+/// Returns the addresses in MetalLB's annotation `loadBalancerIPs`, if the pool contains them all.
 pub(super) fn requested_addresses(
     service: &Service,
     pool: &[RangeInclusive<IpAddr>],
@@ -40,7 +40,8 @@ pub(super) fn is_from_metallb(service: &Service) -> bool {
     metallb(service, "ip-allocated-from-pool").is_some()
 }
 
-/// An index with one key, the empty one. Charts and mirrors rename MetalLB's pods and images, but hardly all of these names at once.
+/// The index function that lists MetalLB's pods under the empty key. It checks image, namespace and pod names, because charts and mirrors
+/// rename them, but hardly all at once.
 pub(super) fn metallb_pods(pod: &Pod) -> Vec<String> {
     let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
     let mut names = containers
@@ -49,7 +50,7 @@ pub(super) fn metallb_pods(pod: &Pod) -> Vec<String> {
     Vec::from_iter(names.any(|name| name.contains("metallb")).then(String::new))
 }
 
-/// Whether k3s would serve only at nodes like this one.
+/// Returns whether the node has the label with which k3s restricts its ServiceLB to selected nodes.
 pub(super) fn is_selected_for_k3s(node: &Node) -> bool {
     node.labels().contains_key(K3S_ENABLED)
 }
@@ -121,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_that_is_met_in_part_is_reported() {
+    fn a_partly_met_address_request_gets_a_warning() {
         let addresses = ["10.0.1.1", "fd01::1"].map(|text| text.parse::<IpAddr>().unwrap());
         let metadata = json!({"annotations": {"metallb.io/loadBalancerIPs": "10.0.1.1"}});
         for (spec, families, expected) in [

@@ -1,4 +1,4 @@
-//! Who else has a port on the nodes: pods by `hostPort`, and Services by `nodePort` or `externalIPs`.
+//! Tracks the other users of ports on the nodes: pods with a `hostPort`, and Services with a `nodePort` or `externalIPs`.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use super::inputs::port;
 use crate::context::Context;
 use crate::support::Meta;
 
-/// Of both informers: the ports that an object has on nodes.
+/// The name of the index, in both the pod and the Service informer, of the ports that an object uses on nodes.
 const INDEX: &str = "ports of nodes";
 
 pub(super) struct NodePorts {
@@ -19,7 +19,7 @@ pub(super) struct NodePorts {
 }
 
 impl NodePorts {
-    /// `wake` is called when a port is taken or freed.
+    /// Starts tracking the ports used on nodes. `wake` is called when a port is taken or freed.
     pub fn start(context: &Context, wake: impl Fn() + Clone + Send + Sync + 'static) -> Self {
         let (pods, services) = (context.informer::<Pod>(), context.informer::<Service>());
         pods.add_index(INDEX, host_ports);
@@ -44,7 +44,7 @@ impl NodePorts {
         pods
     }
 
-    /// Names one from whom the Service would take the port.
+    /// Describes a pod or Service from which the requesting Service would take the port, if there is one.
     pub fn user(&self, request: &Request, port: &Port, supply: &Supply) -> Option<String> {
         if let Some(pod) = self.pods(request, port).first() {
             return Some(format!(
@@ -112,7 +112,7 @@ fn external_ips(service: &Service) -> &[String] {
         .unwrap_or_default()
 }
 
-/// None before the pod has a node, and after it has finished.
+/// Returns the host ports that a pod uses. The result is empty before the pod is scheduled and after it has finished.
 fn host_ports(pod: &Pod) -> Vec<String> {
     let phase = pod
         .status
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_the_init_containers_only_sidecars_keep_a_host_port() {
+    fn only_sidecars_among_init_containers_keep_a_host_port() {
         let ports = |port: i32| json!([{"containerPort": port, "hostPort": port}]);
         let init = json!([{"ports": ports(80)}, {"ports": ports(81), "restartPolicy": "Always"}]);
         let pod = json!({"spec": {"nodeName": "a", "initContainers": init}});

@@ -1,7 +1,7 @@
 //! A Service's status as this controller writes it, and what the status says about who serves the Service. Pure.
 //!
-//! The condition's message lists the addresses that were written. Other addresses are therefore another controller's. The first
-//! address lists the ports that the Service has got, at all addresses; nodes serve no others.
+//! The condition's message lists the addresses that this controller wrote, so any other addresses belong to another controller. The entry
+//! of the first address lists the ports that the Service was granted at all addresses. Nodes serve no other ports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,7 +15,7 @@ use super::assign::{Assignment, Port, Unassigned};
 use crate::support::Meta;
 
 const CONDITION: &str = "xebec.io/LoadBalancer";
-/// Names the nodes that hold a Service's pool addresses.
+/// The type of the condition that names the nodes that hold a Service's pool addresses.
 const ANNOUNCED: &str = "xebec.io/Announced";
 /// The `error` of a port that is not served.
 const PORT_UNAVAILABLE: &str = "xebec.io/PortUnavailable";
@@ -27,15 +27,15 @@ const CONTESTED: &str = "Contested";
 /// Who serves a Service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Owner {
-    /// It needs no load balancer.
+    /// The Service needs no load balancer.
     Nobody,
     /// Another controller, or a person who writes the status.
     Other,
-    /// It has our addresses, or none.
+    /// The Service has this controller's addresses, or no addresses yet.
     Us,
-    /// Somebody has removed our addresses.
+    /// Another party has removed this controller's addresses from the Service.
     Cleared,
-    /// That has happened too often: it is left alone.
+    /// This controller's addresses were removed too often, so it leaves the Service alone.
     Contested,
 }
 
@@ -109,7 +109,7 @@ fn ports(service: &Service) -> Option<&[PortStatus]> {
         .as_deref()
 }
 
-/// Those of `wanted` at which the Service is served. Version 0.3 lists none, and serves all.
+/// Returns the subset of `wanted` on which the Service is served. A status written by version 0.3 lists no ports, which means all.
 pub(super) fn granted_ports(service: &Service, wanted: &BTreeSet<Port>) -> BTreeSet<Port> {
     match ports(service) {
         Some(listed) => {
@@ -137,7 +137,7 @@ fn served_at(addresses: &[IpAddr]) -> String {
 #[derive(Debug, Default)]
 pub(super) struct Desired {
     ports: Vec<PortStatus>,
-    /// The message of the condition that names the holders.
+    /// The message of the condition that names the nodes announcing the Service's addresses.
     pub holders: Option<String>,
     pub addresses: Vec<IpAddr>,
     pub reason: &'static str,
@@ -145,7 +145,7 @@ pub(super) struct Desired {
 }
 
 impl Desired {
-    /// `holders` has the nodes that announce each pool address.
+    /// Builds the desired status from an assignment's result. `holders` lists the nodes that announce each pool address.
     pub fn of(
         result: Result<Assignment, Unassigned>,
         holders: &BTreeMap<IpAddr, Vec<String>>,
@@ -184,7 +184,8 @@ impl Desired {
         }
     }
 
-    /// The message of the Event. Users of k3s expect more addresses than those in the status.
+    /// Returns the Event's message. For node addresses it adds how to serve at further ones, because users of k3s expect more addresses
+    /// than those in the status.
     pub fn event_message(&self) -> String {
         match self.reason {
             "NodeAddresses" => format!(
@@ -201,7 +202,7 @@ impl Desired {
         Self::pending(CONTESTED, message.to_owned())
     }
 
-    /// For a Service without a class, in a cluster where another controller serves `example`.
+    /// Returns the desired status of a Service without a class, in a cluster where another controller serves `example`.
     pub fn left_to_other(example: &Service) -> Self {
         let message = format!(
             "left to the controller that serves Service {}/{}. Create this Service with spec.loadBalancerClass {CLASS} to have Xebec \
@@ -221,7 +222,7 @@ impl Desired {
         }
     }
 
-    /// The strategic merge patch of the status; none if the Service has it.
+    /// Returns the strategic merge patch for the status, or `None` if the Service's status is up to date.
     pub fn patch(&self, service: &Service, now: Timestamp) -> Option<Value> {
         let old = condition(service);
         if old.is_some_and(|c| c.reason == self.reason && c.message == self.message)
@@ -251,7 +252,7 @@ impl Desired {
         Some(json!({"loadBalancer": {"ingress": ingress}, "conditions": [condition]}))
     }
 
-    /// The same for the condition that names the holders.
+    /// Returns the strategic merge patch for the condition that names the announcing nodes, or `None` if it is up to date.
     pub fn holders_patch(&self, service: &Service, now: Timestamp) -> Option<Value> {
         let condition = match &self.holders {
             same if same.as_ref() == condition_of(service, ANNOUNCED).map(|c| &c.message) => {
@@ -266,7 +267,7 @@ impl Desired {
     }
 }
 
-/// The strategic merge patch that takes what is ours out of the status.
+/// Returns the strategic merge patch that removes this controller's entries from the status.
 pub(super) fn release(service: &Service) -> Value {
     let conditions = [CONDITION, ANNOUNCED].map(|kind| json!({"type": kind, "$patch": "delete"}));
     let mut status = json!({"conditions": conditions});

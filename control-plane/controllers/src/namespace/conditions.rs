@@ -1,4 +1,4 @@
-//! What a namespace that is being deleted says about it, in upstream's conditions. Pure.
+//! The status conditions of a terminating namespace, as upstream defines them. Pure.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::RemainingContent;
 
-/// Type, reason and message of each condition while there is nothing to complain of.
+/// The type, reason and message of each condition when there is no problem.
 const OK_CONDITIONS: [(&str, &str, &str); 5] = [
     (
         "NamespaceDeletionDiscoveryFailure",
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_remains_is_named_until_it_is_gone() {
+    fn conditions_name_the_remaining_content_until_it_is_gone() {
         let findings = RemainingContent {
             remaining: BTreeMap::from([("pods".into(), 2)]),
             finalizers: BTreeMap::from([("example.com/hold".into(), 1)]),

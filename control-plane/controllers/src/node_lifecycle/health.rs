@@ -1,7 +1,7 @@
-//! When a node last sent a heartbeat, and what its status says once it has been silent for too long.
+//! Tracks the last heartbeat of each node, and builds the status of a node that has been silent for too long.
 //!
-//! A renewal counts from the moment at which it is seen, whatever the node's clock says. A new leader counts the renewals
-//! that it finds as made just now, because no node could report while there was no API.
+//! A renewal counts from the moment at which it is seen, regardless of the node's clock. A new leader treats the renewals that it finds as
+//! made just now, because no node could report while there was no API.
 
 use std::collections::HashMap;
 
@@ -16,14 +16,14 @@ use api_client::{Change, Kind};
 use crate::context::after;
 use crate::support::Meta;
 
-/// Conditions that only the node itself can know.
+/// The node conditions that only the node itself can report.
 const REPORTED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
 /// The last heartbeat of every node.
 pub(super) struct Heartbeats {
     started: Timestamp,
     last: Mutex<HashMap<String, Timestamp>>,
-    /// What each Lease said when it was last seen.
+    /// The renewal time of each Lease when it was last seen.
     leases: Mutex<HashMap<String, Timestamp>>,
 }
 
@@ -36,7 +36,7 @@ impl Heartbeats {
         }
     }
 
-    /// Records a change by which `node` may have shown that it lives; `beat` is the time that the node writes.
+    /// Records a heartbeat of `node` if the change renewed its timestamp. `beat` extracts the timestamp that the node writes.
     pub(super) fn hear<K: Kind>(
         &self,
         node: &str,
@@ -80,7 +80,7 @@ impl Heartbeats {
         self.leases.lock().remove(node);
     }
 
-    /// Until when the node may be silent. One that never said anything is counted from its creation.
+    /// Returns the deadline for the node's next heartbeat. For a node that never reported, it counts from the node's creation.
     pub(super) fn deadline(&self, node: &Node, grace: SignedDuration) -> Timestamp {
         let heard = self.last.lock().get(node.name()).copied();
         let last = heard.map_or(node.created(), |heard| heard.max(node.created()));
@@ -91,7 +91,8 @@ impl Heartbeats {
     }
 }
 
-/// When the node says that its status was true. A condition that was written for it has the time of its creation.
+/// Returns the heartbeat time in the node's Ready condition. A condition that was written on the node's behalf has the node's creation
+/// time, and is ignored.
 pub(super) fn status_beat(node: &Node) -> Option<Timestamp> {
     let beat = condition(node, "Ready")?.last_heartbeat_time.as_ref()?.0;
     Some(beat).filter(|beat| *beat != node.created())
@@ -101,11 +102,11 @@ fn lease_beat(lease: &Lease) -> Option<Timestamp> {
     Some(lease.spec.as_ref()?.renew_time.as_ref()?.0)
 }
 
-/// What is remembered of a node.
+/// The health state that the controller keeps for a node.
 #[derive(Clone, Debug)]
 pub(super) struct NodeHealth {
     pub(super) uid: String,
-    /// None before its first look.
+    /// Whether the node was ready at the last check, or `None` before the first.
     pub(super) was_ready: Option<bool>,
     /// Whether its pods were marked as not ready since it fell silent.
     pub(super) are_pods_marked: bool,
@@ -120,12 +121,12 @@ pub(super) fn condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondit
         .find(|c| c.type_ == kind)
 }
 
-/// `True`, `False` or `Unknown`; none if the node never reported.
+/// Returns the status of the node's Ready condition (`True`, `False` or `Unknown`), or `None` if the node never reported.
 pub(super) fn ready_status(node: &Node) -> Option<&str> {
     condition(node, "Ready").map(|c| c.status.as_str())
 }
 
-/// The status of a node that has been silent for too long; none if it says so already.
+/// Returns the `Unknown` status for a node that has been silent for too long, or `None` if it already has that status.
 pub(super) fn silence(node: &Node, now: Timestamp) -> Option<NodeStatus> {
     let mut status = node.status.clone().unwrap_or_default();
     let conditions = status.conditions.get_or_insert_default();
@@ -181,7 +182,7 @@ mod tests {
         }
     }
 
-    /// When a node is noticed with a grace of 50 s, after these heartbeats.
+    /// Returns the second at which a node counts as silent after the given heartbeats, with a grace period of 50 s.
     fn noticed(hear: impl Fn(&Heartbeats)) -> i64 {
         let heartbeats = Heartbeats::new(at(0));
         hear(&heartbeats);
@@ -192,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_counts_from_the_last_sign() {
+    fn the_grace_period_counts_from_the_last_observed_heartbeat() {
         let renewed = |said: i64, seen: i64| {
             move |heartbeats: &Heartbeats| {
                 heartbeats.hear("n", &change(None, &lease(100)), lease_beat, at(seen));
@@ -219,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_node_is_unknown() {
+    fn a_silent_nodes_conditions_become_unknown() {
         let mut node = node(1);
         let status = silence(&node, at(200)).expect("a change");
         let text: Vec<_> = status

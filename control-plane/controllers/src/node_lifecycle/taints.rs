@@ -1,7 +1,7 @@
 //! The taints that a node's conditions call for. Pure.
 //!
-//! NoSchedule follows the conditions at once. NoExecute, which drives pods away, is held back when most of a zone or all
-//! nodes are down: then the fault is more likely between them and us.
+//! NoSchedule follows the conditions at once. NoExecute, which evicts pods, is held back when most of a zone or all nodes are down, because
+//! the fault is then more likely in the network between the nodes and the masters.
 
 use k8s_openapi::api::core::v1::{Node, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -23,18 +23,18 @@ const NO_SCHEDULE: [&str; 7] = [
     "node.kubernetes.io/unschedulable",
 ];
 
-/// Whether pods may be driven off a node.
+/// Whether pods may be evicted from a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Eviction {
     Now,
     Later(Timestamp),
-    /// Not while so many others are down.
+    /// New evictions are held back, because too many other nodes are down.
     Held,
-    /// All nodes are down: even what is under way stops.
+    /// All nodes are down, so even evictions that have started are stopped.
     Stopped,
 }
 
-/// Region and zone.
+/// Returns the key of the node's region and zone.
 ///
 /// Upstream: `GetZoneKey`.
 pub(super) fn zone(node: &Node) -> String {
@@ -50,7 +50,7 @@ pub(super) fn zone(node: &Node) -> String {
     format!("{}:{}", label("region"), label("zone"))
 }
 
-/// Whether the node already drives pods away because it is down.
+/// Returns whether the node already has the taint that evicts its pods because it is down.
 pub(super) fn is_evicting(node: &Node) -> bool {
     taints(node)
         .iter()
@@ -87,7 +87,7 @@ fn wanted_no_schedule(node: &Node) -> Vec<&'static str> {
     wanted
 }
 
-/// The node with the taints that it should have; none if it has them.
+/// Returns the node with the taints that it should have, or `None` if it already has them.
 pub(super) fn with_taints(node: &Node, eviction: Eviction, now: Timestamp) -> Option<Node> {
     let no_schedule = wanted_no_schedule(node);
     let evicts = is_evicting(node);

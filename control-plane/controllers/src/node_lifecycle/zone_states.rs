@@ -1,5 +1,5 @@
-//! How many nodes of each zone are up and down, kept current with every change: a look at one node must not be a look at all,
-//! least of all when many are down and each is looked at again and again.
+//! Counts the healthy and unhealthy nodes of each zone incrementally. Checking one node must not scan all nodes, least of all when many are
+//! down and each is checked repeatedly.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use crate::options::NodeLifecycleOptions;
 use crate::support::Meta;
 
 const EXCLUDED: &str = "node.kubernetes.io/exclude-disruption";
-/// A zone is partly down only from this number of nodes that are down.
+/// The minimum number of unhealthy nodes for a zone to count as partly down.
 const UNHEALTHY_ZONE_NODES: usize = 3;
 
-/// The nodes of one zone that count.
+/// The node counts of one zone, without excluded nodes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Zone {
     pub(super) members: usize,
@@ -24,10 +24,10 @@ pub(super) struct Zone {
 }
 
 impl Zone {
-    /// The time between two nodes whose pods are evicted; none while no pods are evicted.
+    /// Returns the interval between the evictions of two nodes in this zone, or `None` while no pods are evicted.
     ///
-    /// If most nodes of a zone are down, the fault is probably between them and the masters. If all are, the zone is lost, and
-    /// its pods move to other zones at the normal rate.
+    /// If most nodes of a zone are down, the fault is probably between them and the masters. If all are, the zone is lost, and its pods
+    /// move to other zones at the normal rate.
     ///
     /// Upstream: `ComputeZoneState` and `setLimiterInZone`.
     pub(super) fn eviction_pause(self, options: &NodeLifecycleOptions) -> Option<Duration> {
@@ -44,10 +44,10 @@ impl Zone {
     }
 }
 
-/// See the module.
+/// The numbers of healthy and unhealthy nodes in each zone, updated with every change of a node.
 #[derive(Debug, Default)]
 pub(super) struct ZoneStates {
-    /// The zone of each node and whether it is up; none for nodes that do not count.
+    /// The zone of each node and whether it is up, or `None` for nodes that are excluded from the counts.
     nodes: HashMap<String, Option<(String, bool)>>,
     zones: HashMap<String, Zone>,
     up: usize,
@@ -89,7 +89,7 @@ impl ZoneStates {
         self.zones.get(name).copied().unwrap_or_default()
     }
 
-    /// There are nodes that count, and none of them is up.
+    /// Returns whether at least one node is counted and none of the counted nodes is up.
     pub(super) fn all_are_down(&self) -> bool {
         self.up == 0 && !self.zones.is_empty()
     }
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn excluded_nodes_do_not_count() {
+    fn excluded_nodes_do_not_count_towards_the_zone_state() {
         let (plain, excluded) = (&json!({}), &json!({EXCLUDED: ""}));
         assert!(states(&[("Unknown", plain), ("False", plain)]).all_are_down());
         assert!(states(&[("Unknown", plain), ("True", excluded)]).all_are_down());
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn the_old_zone_label_comes_first() {
+    fn the_deprecated_zone_label_takes_precedence() {
         let new = &json!({"topology.kubernetes.io/zone": "a"});
         let old = &json!({"failure-domain.beta.kubernetes.io/zone": "a", "topology.kubernetes.io/zone": "b"});
         let Zone { members, down } = states(&[("True", new), ("False", old)]).zone(":a");

@@ -1,4 +1,4 @@
-//! Which expressions of a policy do not fit the types that they are about. Pure.
+//! Finds the expressions of a policy that fail type checking against the types that it matches. Pure.
 
 use std::sync::Arc;
 
@@ -9,13 +9,13 @@ use structural::Schema;
 
 use super::TypeName;
 
-/// A type that a policy is about.
+/// A type that a policy matches, against which its expressions are checked.
 pub(super) struct CheckedType {
     pub name: TypeName,
     pub schema: Schema,
 }
 
-/// `status.typeChecking.expressionWarnings`.
+/// Computes a policy's `status.typeChecking.expressionWarnings`.
 pub(super) fn warnings(
     spec: &ValidatingAdmissionPolicySpec,
     types: &[CheckedType],
@@ -48,7 +48,7 @@ pub(super) fn warnings(
     found
 }
 
-/// What is wrong with an expression about objects of a type.
+/// Returns the type errors of an expression for objects of one type, if it has any.
 fn issues(
     spec: &ValidatingAdmissionPolicySpec,
     checked: &CheckedType,
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn confused_types_are_told() {
+    fn type_errors_in_policy_expressions_are_reported() {
         let document = json!({"components": {"schemas": {
             "Thing": {
                 "type": "object",

@@ -1,13 +1,13 @@
-//! From OpenAPI's documents to schemas that stand alone: with all in them that they refer to.
+//! Builds self-contained schemas from OpenAPI documents by inlining their references.
 
 use serde_json::{Map, Value, json};
 use structural::Schema;
 
 use super::TypeName;
 
-/// Types within each other. Those of real objects have some ten.
+/// The maximum nesting depth of inlined types. Real objects have about ten levels.
 const DEPTH_LIMIT: usize = 40;
-/// What the types of expressions depend on.
+/// The schema keywords on which the types of expressions depend.
 const TYPE_KEYWORDS: [&str; 7] = [
     "type",
     "format",
@@ -73,7 +73,7 @@ fn expanded<'d>(
     out.into()
 }
 
-/// Quantities, ports: a number or a text.
+/// Returns whether the schema accepts both a number and a string, as for quantities and ports.
 fn is_of_any_scalar(schema: &Value) -> bool {
     schema["format"] == "int-or-string"
         || schema["x-kubernetes-int-or-string"] == true

@@ -1,4 +1,4 @@
-//! The two kinds that keep replicas of a pod, seen as one.
+//! A common interface for ReplicaSet and ReplicationController.
 
 use api_client::Kind;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{
 use crate::error::Outcome;
 use crate::support::Selector;
 
-/// A kind that asks for a number of equal pods. Its status is spoken of in ReplicaSet's terms.
+/// A kind that specifies a number of identical pods. Its status is expressed as a ReplicaSet status.
 pub(super) trait Replicated: Kind {
     fn replicas(&self) -> i32;
     fn min_ready_seconds(&self) -> i32;

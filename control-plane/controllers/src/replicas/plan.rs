@@ -14,7 +14,7 @@ use crate::support::{
 
 const REPLICA_FAILURE: &str = "ReplicaFailure";
 
-/// What brings the number of pods closer to what is asked for.
+/// The creations or deletions that bring the number of pods closer to the desired number.
 #[derive(Debug, PartialEq)]
 pub(super) enum Plan {
     Nothing,
@@ -74,8 +74,8 @@ pub(super) fn calculate_status<K: Replicated>(
     }
 }
 
-/// Whether the new status is only a step on the way to what is wanted. A loss of available pods is more: a rollout that did not
-/// know of it would take too many others down.
+/// Returns whether the new status is only an intermediate step towards the desired replicas. A loss of available pods never is, because a
+/// rollout that did not know of it would take too many other pods down.
 pub(super) fn is_transient(
     current: &ReplicaSetStatus,
     new: &ReplicaSetStatus,
@@ -88,7 +88,7 @@ pub(super) fn is_transient(
     new != current && new.conditions == current.conditions && !is_final && !is_loss
 }
 
-/// A failure stays as it was first reported until it is over.
+/// Returns the conditions with ReplicaFailure set or cleared. A failure stays as it was first reported until it is over.
 fn conditions(
     current: Option<Vec<ReplicaSetCondition>>,
     surplus: i32,
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn only_steps_on_the_way_may_stay_unwritten() {
+    fn only_intermediate_statuses_may_stay_unwritten() {
         let status = |(replicas, available)| ReplicaSetStatus {
             replicas,
             available_replicas: nonzero(available),
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn plans() {
+    fn the_plan_creates_or_deletes_pods_to_match_the_desired_replicas() {
         let check = |replicas, running, expect: &str| {
             let pods = pods(running, running);
             let plan = plan(replicas, &pods, Vec::new, Timestamp::UNIX_EPOCH);

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::*;
 use crate::error::Outcome;
 
-/// Where the fault is.
+/// The stage of the test controller that is currently made to fail.
 static BROKEN: Mutex<&str> = Mutex::new("");
 static RECONCILED: AtomicBool = AtomicBool::new(false);
 static TASKS: AtomicUsize = AtomicUsize::new(0);
@@ -24,7 +24,7 @@ fn pass(stage: &str) {
     assert!(broken != stage, "a bug in {stage}");
 }
 
-/// One Node that changes every second.
+/// A fake backend with one Node that changes every second.
 struct OneNode;
 
 #[async_trait]
@@ -82,7 +82,7 @@ const BREAKABLE: &[Row] = &[Row {
 }];
 
 #[tokio::test(start_paused = true)]
-async fn a_broken_controller_shows_until_it_works_again() {
+async fn a_broken_controller_fails_the_health_check_until_it_recovers() {
     for (stage, expect) in [
         ("start", "ttl-controller: the task panicked: a bug in start"),
         ("task", "timer: the task panicked: a bug in task"),

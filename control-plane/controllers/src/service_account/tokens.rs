@@ -1,5 +1,5 @@
-//! Lasting tokens of service accounts: fills Secrets of type `kubernetes.io/service-account-token`, and deletes them when
-//! their account is gone. Keys are those of Secrets.
+//! Manages the legacy tokens of service accounts: fills Secrets of type `kubernetes.io/service-account-token`, and deletes them when their
+//! account is gone. Its queue holds the keys of Secrets.
 
 use std::sync::Arc;
 
@@ -88,8 +88,8 @@ impl Controller for Tokens {
 }
 
 impl Tokens {
-    /// The account that the token is for, if it is the one that it was made for. One that the informer does not show may
-    /// be new.
+    /// Returns the token's service account, if that is still the account for which the token was created. An account that the informer does
+    /// not show may be new.
     async fn account(&self, secret: &Secret, name: &str) -> Outcome<Option<Arc<ServiceAccount>>> {
         let uid = secret.annotation(ACCOUNT_UID).filter(|uid| !uid.is_empty());
         let is_same = |account: &Arc<ServiceAccount>| uid.is_none_or(|uid| uid == account.uid());
@@ -149,7 +149,7 @@ impl Tokens {
         }
     }
 
-    /// Takes a Secret that is gone off the accounts that list it.
+    /// Removes a deleted Secret from the service accounts that list it.
     async fn forget(&self, key: &ObjectKey) -> Outcome {
         for account in self.accounts.by_index(BY_SECRET, &key.to_string()) {
             let mut changed = (*account).clone();
@@ -165,7 +165,7 @@ impl Tokens {
     }
 }
 
-/// The Secret with the cluster's CA and its namespace; none if it lacks neither these nor a token.
+/// Returns the Secret with the cluster's CA and its namespace filled in, or `None` if it already has both and a token.
 fn with_surroundings(secret: &Secret, root_ca: &str) -> Option<Secret> {
     let held = |key: &str| {
         let data = secret.data.as_ref().and_then(|data| data.get(key));
@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_secret_is_left_alone_until_the_ca_changes() {
+    fn a_filled_token_secret_is_left_alone_until_the_ca_changes() {
         let mut secret = Secret::default();
         secret.metadata.namespace = Some("ns".into());
         let mut filled = with_surroundings(&secret, "CA").expect("empty");

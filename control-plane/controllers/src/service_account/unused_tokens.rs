@@ -1,5 +1,5 @@
-//! Lasting tokens that were made for every account by old versions of Kubernetes, and that nobody has used for a year: marked
-//! as invalid first, and deleted after another year. Tokens that somebody asked for stay.
+//! Cleans up the legacy tokens that old versions of Kubernetes generated for every account. A token unused for a year is marked as invalid,
+//! and deleted after another year. Manually created tokens stay.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +18,9 @@ use crate::error::Outcome;
 use crate::support::Meta;
 
 const INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// A token that was not used for this long is not needed.
+/// The time without use after which a legacy token counts as unneeded.
 const UNUSED: SignedDuration = SignedDuration::from_hours(365 * 24);
-/// Since when the API server notes the use of tokens.
+/// The namespace and name of the ConfigMap that records since when the API server tracks the use of tokens.
 const TRACKING: (&str, &str) = (
     "kube-system",
     "kube-apiserver-legacy-service-account-token-tracking",
@@ -28,7 +28,7 @@ const TRACKING: (&str, &str) = (
 const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
 const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 
-/// There is one key, and it comes back every day.
+/// Starts the cleaner of unused tokens. Its queue has a single key, which is requeued every day.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     queue.add(ObjectKey::default());
     Arc::new(UnusedTokens {
@@ -80,7 +80,7 @@ impl UnusedTokens {
         Ok(from.is_some_and(|from| from <= date(now - UNUSED)))
     }
 
-    /// Whether the account lists the Secret, as it does only for tokens that were not asked for.
+    /// Returns whether the token was generated automatically, which is the case if its account lists the Secret.
     fn is_generated(&self, secret: &Secret) -> bool {
         let Some(name) = secret.annotation(ACCOUNT_NAME) else {
             return false;
@@ -95,7 +95,7 @@ impl UnusedTokens {
             })
     }
 
-    /// Whether a pod has the Secret's name anywhere: rather one token too many than one that is missed.
+    /// Returns whether the Secret's name appears anywhere in a pod. Keeping one token too many is better than deleting one that is needed.
     fn is_mentioned(&self, secret: &Secret) -> bool {
         let mut pods = self.pods.iter_namespace(secret.namespace());
         pods.any(|pod| mentions(&json!(pod.spec), secret.name()))
@@ -149,7 +149,7 @@ enum Verdict {
     Delete,
 }
 
-/// What is to be done about a token that nobody asked for and no pod mentions.
+/// Decides what to do with an auto-generated token that no pod mentions.
 fn verdict(secret: &Secret, now: Timestamp) -> Verdict {
     let limit = date(now - UNUSED);
     let day = |label: &str| secret.labels().get(label).map(|day| day.parse::<Date>());
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_found_wherever_it_stands() {
+    fn a_secret_name_is_found_anywhere_in_a_pod_spec() {
         let spec = json!({"volumes": [{"projected": {"sources": [{"secret": {"name": "a"}}]}}]});
         assert!(mentions(&spec, "a") && !mentions(&spec, "b"));
     }

@@ -1,13 +1,13 @@
-//! Spreads endpoints over slices with as few writes as possible. Pure.
+//! Distributes endpoints over slices with as few writes as possible. Pure.
 //!
-//! What is in a slice stays there while it is wanted; what is new goes into slices that are written anyway, then into one
+//! An endpoint stays in its slice as long as it is wanted. New endpoints go first into slices that are written anyway, then into a slice
 //! with room, and only then into new slices.
 
 use std::collections::HashMap;
 
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 
-/// Endpoints per slice of a Service with a selector.
+/// The maximum number of endpoints per slice of a Service with a selector.
 pub(super) const MAX_ENDPOINTS: usize = 100;
 
 /// An endpoint that has to be in some slice of its address family and ports.
@@ -18,7 +18,7 @@ pub(super) struct Desired {
     pub(super) endpoint: Endpoint,
 }
 
-/// What has to be written.
+/// The EndpointSlices to create, update and delete.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Actions {
     pub(super) create: Vec<EndpointSlice>,
@@ -32,8 +32,8 @@ struct Group {
     slices: Vec<EndpointSlice>,
 }
 
-/// `template` is a slice of the service without endpoints; its metadata is what every slice's must agree with, and
-/// that includes annotations if it has a map of them. A slice gets up to `limit` endpoints.
+/// Distributes the `desired` endpoints over the `existing` slices and new ones, with up to `limit` endpoints per slice. `template` is an
+/// empty slice of the Service. Every slice's metadata must agree with it, including its annotations if it has a map of them.
 pub(super) fn allocate(
     template: &EndpointSlice,
     address_types: &[String],
@@ -117,7 +117,7 @@ fn allocate_family(
     actions.delete.extend(unused);
 }
 
-/// A service without endpoints keeps one empty slice, which says that it has none.
+/// Keeps one empty placeholder slice for a Service without endpoints, to show that it has none.
 fn keep_placeholder(template: &EndpointSlice, slices: Vec<EndpointSlice>, actions: &mut Actions) {
     let is_empty = |slice: &EndpointSlice| {
         slice.endpoints.as_ref().is_none_or(Vec::is_empty)
@@ -215,7 +215,7 @@ fn fill(slice: &mut EndpointSlice, left: &mut Vec<Endpoint>, limit: usize) {
         .extend(left.drain(..free));
 }
 
-/// The pod and its addresses, whatever its condition.
+/// Returns the identity of an endpoint: its pod's UID and its addresses, regardless of its conditions.
 fn identity(endpoint: &Endpoint) -> (Option<&str>, &[String]) {
     (
         endpoint.target_ref.as_ref().and_then(|r| r.uid.as_deref()),
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn slices_are_filled_with_few_writes() {
+    fn endpoint_slices_are_filled_with_few_writes() {
         assert_eq!(text(vec![], vec![]), "create new 0");
         assert_eq!(text(desired(0..3, 80), vec![]), "create new 3");
         assert_eq!(
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_condition_is_an_update() {
+    fn a_changed_endpoint_condition_updates_the_slice() {
         let mut wanted = desired(0..2, 80);
         wanted[0].endpoint = endpoint(0, false);
         assert_eq!(text(wanted, vec![slice("a", 0..2)]), "update a 2");

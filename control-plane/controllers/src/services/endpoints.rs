@@ -30,7 +30,7 @@ use crate::support::{Meta, PodSummary, is_namespace_terminating};
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 const CONTROLLER: &str = "endpoint-controller";
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
-/// Addresses in one object; more are left out and the object says so.
+/// The maximum number of addresses in one Endpoints object. Further addresses are left out, and the object says so.
 const MAX_ADDRESSES: usize = 1000;
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -57,7 +57,8 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     })
 }
 
-/// Once in a term, looks at all Endpoints that the controller has written: their Services may have gone while nobody led.
+/// Queues all Endpoints that the controller has written, once per leadership term, because their Services may have been deleted while there
+/// was no leader.
 async fn enqueue_leftovers(endpoints: Informer<Endpoints>, queue: Queue) -> Result<(), Infallible> {
     endpoints.wait_synced().await;
     for one in endpoints.list() {
@@ -145,7 +146,8 @@ impl Controller for EndpointsController {
 }
 
 impl EndpointsController {
-    /// An outdated form may look right although the stored one is not, and no update of Endpoints brings the key back.
+    /// Fails if the informer still shows the Endpoints version that the last update replaced. That stale version may look correct although
+    /// the stored one is not, and no update of Endpoints requeues the key.
     fn check_not_replaced(&self, key: &ObjectKey, current: Option<&Endpoints>) -> Outcome {
         let version = current.and_then(|current| current.metadata.resource_version.as_ref());
         let mut replaced = self.replaced.lock();
@@ -176,7 +178,7 @@ impl EndpointsController {
     }
 }
 
-/// The object as it should be; none if it is so already.
+/// Returns the desired Endpoints object, or `None` if `current` is up to date.
 fn corrected(
     service: &Service,
     current: Option<&Endpoints>,
@@ -211,7 +213,7 @@ fn corrected(
     (current != Some(&wanted)).then_some(wanted)
 }
 
-/// Leaves out what is beyond the limit, ready addresses last. Subsets lose in proportion to their sizes.
+/// Drops the addresses beyond the limit, unready ones first. Subsets lose addresses in proportion to their sizes.
 fn truncated(mut subsets: Vec<EndpointSubset>) -> (Vec<EndpointSubset>, bool) {
     let ready = subsets.iter_mut().map(|subset| &mut subset.addresses);
     let ready = shorten(ready.collect(), MAX_ADDRESSES);
@@ -221,7 +223,7 @@ fn truncated(mut subsets: Vec<EndpointSubset>) -> (Vec<EndpointSubset>, bool) {
     (subsets, ready + unready > MAX_ADDRESSES)
 }
 
-/// Leaves `limit` addresses in all lists together. Returns how many there were.
+/// Truncates the lists to `limit` addresses in total. Returns how many there were before.
 fn shorten(lists: Vec<&mut Option<Vec<EndpointAddress>>>, limit: usize) -> usize {
     let total: usize = lists
         .iter()
@@ -239,7 +241,7 @@ fn shorten(lists: Vec<&mut Option<Vec<EndpointAddress>>>, limit: usize) -> usize
     total
 }
 
-/// An address in order of IP and pod.
+/// The sort key of an address: its IP, then its pod.
 type AddressKey = (String, String);
 
 /// The pods' addresses, grouped so that ports with the same addresses share a subset.
@@ -417,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_addresses_are_cut_and_it_is_said() {
+    fn addresses_beyond_the_limit_are_dropped_and_the_endpoints_say_so() {
         let ready = |n: usize| EndpointAddress {
             ip: n.to_string(),
             ..EndpointAddress::default()
@@ -453,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn subsets_lose_addresses_in_proportion() {
+    fn truncated_subsets_lose_addresses_in_proportion() {
         // The numbers of ready and of other addresses in each subset.
         let check = |sizes: &[(usize, usize)], expected: &[(usize, usize)]| {
             let list = |length| Some(vec![EndpointAddress::default(); length]);

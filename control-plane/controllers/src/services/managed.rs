@@ -32,7 +32,7 @@ fn labelled(slice: &EndpointSlice) -> Option<(&str, ObjectKey)> {
 }
 
 impl ManagedSlices {
-    /// Every change of a slice puts its Service into the queue. `O` is the kind that owns the slices.
+    /// Creates the accessor, and queues a slice's Service whenever the slice changes. `O` is the kind that owns the slices.
     pub(super) fn new<O: Kind>(context: &Context, queue: &Batcher, manager: &'static str) -> Self {
         let expectations = Arc::new(Expectations::default());
         // Slices are never adopted.
@@ -61,7 +61,8 @@ impl ManagedSlices {
         }
     }
 
-    /// None while the informer lacks one that was created. Its arrival brings the key back.
+    /// Returns the slices of a Service, or `None` while the informer does not yet show a slice that was created. That slice's arrival
+    /// requeues the key.
     pub(super) fn of(&self, service: &ObjectKey) -> Option<Vec<EndpointSlice>> {
         self.expectations.satisfied(service).then(|| {
             let value = format!("{}/{service}", self.manager);

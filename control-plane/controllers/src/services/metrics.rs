@@ -49,12 +49,12 @@ static TOTALS: [GaugeVec<0>; 3] = [
     ),
 ];
 
-/// Each Service's share of [`TOTALS`], which end at zero with the term.
+/// Each Service's share of the [`TOTALS`] metrics, which return to zero when the leadership term ends.
 #[derive(Default)]
 pub(super) struct SliceMetrics(Mutex<HashMap<ObjectKey, [usize; 3]>>);
 
 impl SliceMetrics {
-    /// Each write of a slice causes another sync, which sees it among `existing`.
+    /// Updates the metrics for one sync of a Service. Each write of a slice causes another sync, which sees that slice among `existing`.
     pub(super) fn sync(
         &self,
         service: &ObjectKey,

@@ -23,15 +23,15 @@ use crate::support::{Batcher, Meta, SHORT_BATCH, owner_reference};
 const CONTROLLER: &str = "endpointslicemirroring-controller.k8s.io";
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
 const LEADER_ELECTION: &str = "control-plane.alpha.kubernetes.io/leader";
-/// Annotations that speak of the Endpoints object itself.
+/// The annotations that describe the Endpoints object itself, and are therefore not copied to its slices.
 const NOT_COPIED: [&str; 2] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     super::trigger_time::TRIGGER_TIME,
 ];
-/// Addresses of one subset that are mirrored. One slice holds as many.
+/// The maximum number of addresses of one subset that are mirrored, which is also the capacity of one slice.
 const MAX_ADDRESSES: usize = 1000;
 
-/// Keys are those of Services, which are those of their Endpoints.
+/// Starts the mirroring controller. Its queue holds the keys of Services, which equal the keys of their Endpoints.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let (services, endpoints) = (
         context.informer::<Service>(),
@@ -95,7 +95,7 @@ fn is_mirrored(service: &Service, endpoints: &Endpoints) -> bool {
     !selects && !skipped && !own && endpoints.annotation(LEADER_ELECTION).is_none()
 }
 
-/// The writes, and the number of addresses that are beyond the limit.
+/// Returns the slice writes that mirror the Endpoints, and the number of addresses that exceed the limit.
 fn plan(endpoints: &Endpoints, existing: Vec<EndpointSlice>) -> (Actions, usize) {
     let (desired, skipped) = mirrored(endpoints.subsets.as_deref().unwrap_or_default());
     let mut families: Vec<String> = desired.iter().map(|d| d.address_type.clone()).collect();
@@ -131,8 +131,8 @@ fn template(endpoints: &Endpoints) -> EndpointSlice {
     }
 }
 
-/// Each address appears once for each of its ports, however many subsets name it. Ports with the same addresses share slices.
-/// Also returns how many addresses were left out, those that are not ready first.
+/// Returns the endpoints to mirror, and the number of addresses that were left out (unready ones first). Each address appears once for each
+/// of its ports, however many subsets name it. Ports with the same addresses share slices.
 ///
 /// Upstream: `RepackSubsets`.
 fn mirrored(subsets: &[EndpointSubset]) -> (Vec<Desired>, usize) {
@@ -196,7 +196,7 @@ fn mirrored(subsets: &[EndpointSubset]) -> (Vec<Desired>, usize) {
     (all, skipped)
 }
 
-/// None for what is no address.
+/// Converts an Endpoints address to a slice endpoint. Returns `None` if its IP is invalid.
 fn desired(address: &EndpointAddress, ready: bool, ports: &[EndpointPort]) -> Option<Desired> {
     let ip: IpAddr = address.ip.parse().ok()?;
     Some(Desired {

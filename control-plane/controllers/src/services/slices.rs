@@ -124,7 +124,7 @@ impl Controller for EndpointSlices {
 }
 
 impl EndpointSlices {
-    /// Also records the Events that say when hints begin and end.
+    /// Adds topology hints to the endpoints, and records an Event when hints are enabled or disabled.
     fn add_topology_hints(&self, key: &ObjectKey, service: &Arc<Service>, desired: &mut [Desired]) {
         const DISABLED: &str = "TopologyAwareHintsDisabled";
         for address_type in address_types(service) {
@@ -154,8 +154,8 @@ impl EndpointSlices {
     }
 }
 
-/// A slice that is being deleted no longer counts, and one of a former Service is replaced. A Service that is being deleted
-/// keeps the slices that it has up to date, and gets no new ones.
+/// Plans the writes of a Service's slices. A slice that is being deleted no longer counts, and a slice of an earlier Service of the same
+/// name is replaced. A Service that is being deleted keeps its slices up to date, and gets no new ones.
 fn plan(service: &Service, desired: Vec<Desired>, existing: Vec<EndpointSlice>) -> Actions {
     let living = existing.into_iter().filter(|slice| !slice.is_deleting());
     let (own, foreign): (Vec<_>, Vec<_>) =
@@ -192,7 +192,7 @@ fn template(service: &Service) -> EndpointSlice {
     }
 }
 
-/// `IPv4`, `IPv6` or both.
+/// Returns the Service's address types: `IPv4`, `IPv6` or both.
 fn address_types(service: &Service) -> Vec<String> {
     let spec = service.spec.as_ref();
     let families = spec.and_then(|s| s.ip_families.clone()).unwrap_or_default();
@@ -212,7 +212,7 @@ fn family(address: IpAddr) -> &'static str {
     if address.is_ipv4() { "IPv4" } else { "IPv6" }
 }
 
-/// One endpoint per address family of the pod, with the ports that the service leads to there.
+/// Returns one endpoint per address family of the pod, with the Service's ports resolved for that pod.
 fn endpoints_of(service: &Service, pod: &PodSummary, node: Option<&Node>) -> Vec<Desired> {
     let ports: Vec<EndpointPort> = ports(service)
         .iter()
@@ -273,7 +273,7 @@ fn endpoint(
     }
 }
 
-/// Where traffic to the endpoint should come from, when the service prefers it close.
+/// Returns an endpoint's zone and node hints, if the Service prefers nearby endpoints.
 fn hints(service: &Service, zone: Option<&str>, node: Option<&str>) -> Option<EndpointHints> {
     let distribution = service.spec.as_ref()?.traffic_distribution.as_deref()?;
     let zones = || zone.map(|name| vec![ForZone { name: name.into() }]);
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_tell_their_condition_place_and_name() {
+    fn slice_endpoints_carry_their_conditions_zone_and_hostname() {
         assert_eq!(
             text(false, true, false),
             "IPv4 10.0.0.1:8080 110 z1 h hints=true\nIPv6 fd00::1:8080 110 z1 h hints=true"

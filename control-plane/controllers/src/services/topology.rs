@@ -15,14 +15,14 @@ use crate::context::{Context, Queue};
 use crate::support::{Meta, is_ready_node};
 
 const MODE: &str = "service.kubernetes.io/topology-mode";
-/// The former name, which wins where both are set.
+/// The deprecated name of the topology mode annotation, which takes precedence if both are set.
 const DEPRECATED_MODE: &str = "service.kubernetes.io/topology-aware-hints";
-/// Nodes with these labels do not count.
+/// The labels of control plane nodes, whose CPUs are not counted.
 const CONTROL_PLANE: [&str; 2] = [
     "node-role.kubernetes.io/control-plane",
     "node-role.kubernetes.io/master",
 ];
-/// An endpoint may get so many percent of its fair share of the traffic.
+/// The maximum load of an endpoint, as a percentage of its fair share of the traffic.
 const MAX_LOAD_PERCENT: i128 = 120;
 
 /// Why a Service gets no hints, in upstream's words.
@@ -70,7 +70,7 @@ pub(super) fn route_nodes(context: &Context, queue: &Queue) {
     });
 }
 
-/// The zone and the millicores of a node that counts.
+/// Returns a node's zone and millicores, or `None` if the node is not counted.
 fn capacity(node: &Node) -> Option<(&str, i128)> {
     let labels = node.labels();
     if !is_ready_node(node)
@@ -90,7 +90,7 @@ fn capacity(node: &Node) -> Option<(&str, i128)> {
     Some((labels.get(ZONE).map_or("", String::as_str), cpu.into()))
 }
 
-/// Gives hints to the ready endpoints of one address family, or to none.
+/// Adds zone hints to all ready endpoints of one address family, or to none of them.
 pub(super) fn add_hints(nodes: &[Arc<Node>], endpoints: Vec<&mut Endpoint>) -> Result<(), NoHints> {
     let mut cpus = BTreeMap::new();
     for (zone, cpu) in nodes.iter().filter_map(|node| capacity(node)) {
@@ -113,8 +113,8 @@ pub(super) fn add_hints(nodes: &[Arc<Node>], endpoints: Vec<&mut Endpoint>) -> R
     Ok(())
 }
 
-/// The zone that each endpoint serves, given the one that it is in. One serves another zone only if that
-/// zone lacks, or its own has in excess, at least a whole endpoint.
+/// Returns the zone that each endpoint serves, given the zone that it is in (`homes`). An endpoint serves another zone only if that zone
+/// lacks, or its own has in excess, at least a whole endpoint.
 fn distribute(cpus: &BTreeMap<&str, i128>, homes: &[String]) -> Result<Vec<String>, NoHints> {
     let (total, count) = (cpus.values().sum::<i128>(), homes.len() as i128);
     match cpus.len() {
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zones_get_endpoints_by_their_cpus() {
+    fn zones_get_endpoints_in_proportion_to_their_cpus() {
         let check = |cpus: &[i128], homes: &str, expect: Result<&str, NoHints>| {
             let cpus = ["a", "b", "c"]
                 .into_iter()

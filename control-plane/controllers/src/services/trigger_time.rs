@@ -1,5 +1,5 @@
-//! The annotation that says when the change happened that made endpoints change. Service proxies measure by it how long
-//! changes take to reach them.
+//! The annotation with the time of the change that triggered an update of endpoints. Service proxies use it to measure how long changes
+//! take to reach them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ type Times = (Timestamp, HashMap<Arc<ObjectKey>, Timestamp>);
 pub(super) struct TriggerTimes(Mutex<HashMap<ObjectKey, Times>>);
 
 impl TriggerTimes {
-    /// The earliest change since the last call; none where no time tells of it, as for a pod that went.
+    /// Returns the time of the earliest change since the last call, or `None` if no timestamp records it, as for a deleted pod.
     pub(super) fn observe(&self, service: &Service, pods: &[Arc<PodSummary>]) -> Option<Timestamp> {
         let times = pods
             .iter()
@@ -53,7 +53,8 @@ impl TriggerTimes {
     }
 }
 
-/// For an object that is written anyway. Without a time, the one of an earlier change must not stay.
+/// Sets the trigger time annotation on an object that is about to be written. Without a time, it removes the annotation of an earlier
+/// change.
 pub(super) fn annotate(metadata: &mut ObjectMeta, time: Option<Timestamp>) {
     let mut annotations = metadata.annotations.take().unwrap_or_default();
     annotations.remove(TRIGGER_TIME);
@@ -68,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_earliest_change_since_the_last_look_is_the_trigger() {
+    fn the_trigger_time_is_the_earliest_change_since_the_last_sync() {
         let at = |second| format_time(Timestamp::from_second(second).expect("a time"));
         let service = json!({"metadata": {"name": "s", "creationTimestamp": at(1)}});
         let service: Service = from_value(service).expect("a Service");

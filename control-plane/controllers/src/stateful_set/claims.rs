@@ -53,7 +53,7 @@ pub(super) fn of_pod(set: &StatefulSet, pod: &Pod) -> Vec<PersistentVolumeClaim>
         .collect()
 }
 
-/// Whether claims go with the set, and whether they go when their ordinal is scaled away.
+/// Returns whether the retention policy deletes claims when the set is deleted, and whether it does when the set is scaled down.
 fn deletes(set: &StatefulSet) -> (bool, bool) {
     let policy = set
         .spec
@@ -68,7 +68,7 @@ fn deletes(set: &StatefulSet) -> (bool, bool) {
     })
 }
 
-/// Whether the claim may be one of the set's.
+/// Returns whether the claim's name matches one of the set's claim templates.
 pub(super) fn is_of(set: &StatefulSet, claim: &PersistentVolumeClaim) -> bool {
     templates(set).iter().any(|template| {
         let rest = claim
@@ -78,7 +78,7 @@ pub(super) fn is_of(set: &StatefulSet, claim: &PersistentVolumeClaim) -> bool {
     })
 }
 
-/// Whether the claim goes with an earlier pod of that name: a new pod would lose it.
+/// Returns whether the claim is about to be deleted with an earlier pod of the same name, so that a new pod would lose it.
 pub(super) fn goes_with_former_pod(
     set: &StatefulSet,
     pod: &Pod,
@@ -89,7 +89,7 @@ pub(super) fn goes_with_former_pod(
     deletes(set).1 && former.next().is_some()
 }
 
-/// The reference names the object, but one that was there before it.
+/// Returns whether the reference names the object, but refers to an earlier object of that name.
 fn is_former<K: Kind>(owner: &OwnerReference, object: &K) -> bool {
     owner.api_version == K::API_VERSION
         && owner.kind == K::KIND
@@ -97,7 +97,7 @@ fn is_former<K: Kind>(owner: &OwnerReference, object: &K) -> bool {
         && owner.uid != object.uid()
 }
 
-/// Whether somebody else manages the claim: the set's policy does not count then.
+/// Returns whether another controller manages the claim, in which case the set's retention policy does not apply.
 pub(super) fn has_other_controller(
     set: &StatefulSet,
     pod: &Pod,
@@ -108,7 +108,8 @@ pub(super) fn has_other_controller(
         && controller.is_some_and(|owner| owner.uid != set.uid() && owner.uid != pod.uid())
 }
 
-/// The claim with the owners that the policy asks for; none if it has them. `condemned`: the ordinal is being removed.
+/// Returns the claim with the owners that the retention policy requires, or `None` if it already has them. `condemned` means that the
+/// ordinal is being removed.
 pub(super) fn with_owner(
     set: &StatefulSet,
     pod: &Pod,
@@ -220,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_does_not_take_the_claim_that_goes_with_its_forerunner() {
+    fn a_pod_does_not_use_a_claim_that_is_being_deleted_with_its_predecessor() {
         let check = |scaled: &str, owner: &str, expect| {
             let goes = goes_with_former_pod(&set("Retain", scaled), &pod(), &claim(owner));
             assert_eq!(goes, expect, "{scaled} {owner}");
@@ -232,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_are_known_by_their_names() {
+    fn the_claims_of_a_stateful_set_are_recognized_by_their_names() {
         let check = |name: &str, expect| {
             let mut claim = claim("");
             claim.metadata.name = Some(name.into());

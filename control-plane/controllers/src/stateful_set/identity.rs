@@ -37,7 +37,7 @@ pub(super) fn new_pod(set: &StatefulSet, template: &PodTemplateSpec, ordinal: i3
     pod
 }
 
-/// Sets the labels of the ordinal. The rest of an identity cannot be changed once the pod exists.
+/// Sets the pod's name and index labels. The rest of a pod's identity cannot be changed once the pod exists.
 pub(super) fn label(pod: &mut Pod, ordinal: i32) {
     let name = pod.name().to_owned();
     let labels = pod.metadata.labels.get_or_insert_default();
@@ -71,6 +71,8 @@ fn mount_claims(set: &StatefulSet, pod: &mut Pod, ordinal: i32) {
     spec.volumes = Some(volumes).filter(|all| !all.is_empty());
 }
 
+/// Returns whether the pod's name label matches its name.
+///
 /// Upstream: `identityMatches`.
 pub(super) fn matches(pod: &Pod) -> bool {
     pod.labels().get(POD_NAME).map(String::as_str) == Some(pod.name())

@@ -1,7 +1,7 @@
-//! What comes next for a stateful set, and what its status says. Pure.
+//! Plans the next steps of a stateful set, and computes its status. Pure.
 //!
-//! Ordered sets take one step at a time: a pod is made only when all before it are ready, and removed only when all are.
-//! Parallel sets make and remove all at once; updates go one by one (or by maxUnavailable) from the highest ordinal.
+//! Ordered sets take one step at a time: a pod is created only when all pods before it are ready, and deleted only when all pods are ready.
+//! Parallel sets create and delete all at once. Updates proceed one by one (or by `maxUnavailable`) from the highest ordinal.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -20,13 +20,13 @@ use crate::support::{
     BURST_REPLICAS, Meta, is_available, is_ready, is_terminal, nonzero, phase, scaled_value,
 };
 
-/// The revision that pods had, and the one they are to get.
+/// A stateful set's current revision, which its pods had, and its update revision, which they are to get.
 pub(super) struct Revisions {
     pub(super) current: Arc<ControllerRevision>,
     pub(super) update: Arc<ControllerRevision>,
 }
 
-/// One step.
+/// One action on a stateful set's pods or claims.
 #[derive(Debug, PartialEq)]
 pub(super) enum Action {
     Create { ordinal: i32, updated: bool },
@@ -61,7 +61,7 @@ fn is_parallel(set: &StatefulSet) -> bool {
         == Some("Parallel")
 }
 
-/// None with the OnDelete strategy.
+/// Returns the set's rolling update settings, or `None` with the OnDelete strategy.
 fn rolling(set: &StatefulSet) -> Option<RollingUpdateStatefulSetStrategy> {
     let strategy = set
         .spec
@@ -155,7 +155,7 @@ impl Planner<'_> {
             && !pod.is_deleting()
     }
 
-    /// Creates and repairs the pods that there should be. Returns whether that must be finished first.
+    /// Creates and repairs the pods that should exist. Returns whether later steps must wait for that.
     fn members(&mut self, members: &[Option<Arc<Pod>>], range: std::ops::Range<i32>) -> bool {
         let has_claims = !claims::templates(self.set).is_empty();
         for (member, ordinal) in members.iter().zip(range) {
@@ -199,7 +199,7 @@ impl Planner<'_> {
         false
     }
 
-    /// Removes the pods beyond the number asked for, highest first. Returns whether that must be finished first.
+    /// Deletes the pods beyond the desired replicas, highest ordinal first. Returns whether later steps must wait for that.
     fn condemned(&mut self, members: &[Option<Arc<Pod>>], condemned: &[(i32, Arc<Pod>)]) -> bool {
         let has_claims = !claims::templates(self.set).is_empty();
         let lowest_first = members
@@ -266,8 +266,8 @@ impl Planner<'_> {
     }
 }
 
-/// `deleted` has the uids of the pods that were deleted just now. They count as terminating: they may be gone before the next look,
-/// and without `rollingUpdate` the number of current replicas decides which revision replaces them.
+/// Computes the set's status. `deleted` has the UIDs of the pods that were just deleted, which count as terminating. They may be gone
+/// before the next reconciliation, and without `rollingUpdate` the number of current replicas decides which revision replaces them.
 pub(super) fn status(
     set: &StatefulSet,
     pods: &[Arc<Pod>],
@@ -491,14 +491,14 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_set_is_planned_in_rounds() {
+    fn a_set_with_the_maximum_replicas_is_planned_one_burst_at_a_time() {
         let set = set(i32::MAX, "Parallel", json!({"partition": i32::MAX}));
         let actions = plan(&set, &[], &revisions(), Timestamp::UNIX_EPOCH).expect("a plan");
         assert_eq!(actions.len(), BURST_REPLICAS);
     }
 
     #[test]
-    fn a_pod_that_is_gone_at_once_is_replaced_by_an_updated_one() {
+    fn a_pod_that_disappears_immediately_is_replaced_by_an_updated_one() {
         let mut set = set(2, "OrderedReady", json!(null));
         let pods = [pod("0:old:ready"), pod("1:old:ready")];
         let deleted = HashSet::from(["db-1".to_owned()]);

@@ -10,16 +10,16 @@ use serde_json::json;
 use super::{Meta, Selector, controller_of, owner_reference};
 use crate::error::{Error, Outcome};
 
-/// What is to be done about one object.
+/// The ownership decision about one object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Claim {
-    /// It is the owner's already.
+    /// The object already belongs to the owner.
     Owned,
-    /// It has no controller and matches: the owner takes it.
+    /// The object has no controller and matches the selector, so the owner adopts it.
     Adopt,
-    /// It is the owner's but no longer matches.
+    /// The object belongs to the owner but no longer matches the selector, so it is released.
     Release,
-    /// It is none of the owner's business.
+    /// The object does not concern this owner.
     Ignore,
 }
 
@@ -39,8 +39,8 @@ impl Claim {
     }
 }
 
-/// The objects among `candidates` that belong to `owner` after adoption and release. An adoption happens only after a
-/// live look at the owner: it must not adopt when it has just been deleted.
+/// Adopts and releases `candidates`, and returns those that then belong to `owner`. Before an adoption the owner is read live from the API,
+/// because an owner that was just deleted must not adopt.
 pub(crate) async fn claim_objects<O: Kind, K: Kind>(
     client: &Client,
     owner: &O,
@@ -52,7 +52,7 @@ pub(crate) async fn claim_objects<O: Kind, K: Kind>(
     claim_matching(client, owner, &matches, candidates, adopted_finalizer).await
 }
 
-/// As [`claim_objects`], for an owner that asks for more than labels.
+/// Like [`claim_objects`], with an arbitrary predicate in place of a label selector.
 pub(crate) async fn claim_matching<O: Kind, K: Kind>(
     client: &Client,
     owner: &O,
@@ -120,7 +120,7 @@ async fn adopt<O: Kind, K: Kind>(
     patch(client, object, json!({ "metadata": metadata })).await
 }
 
-/// Takes the owner's reference off the object. An object that is gone, or another by now, needs nothing.
+/// Removes the owner's reference from the object. An object that was deleted or replaced meanwhile is not an error.
 async fn release<O: Kind, K: Kind>(client: &Client, owner: &O, object: &K) -> Outcome {
     let references = json!([{"$patch": "delete", "uid": Meta::uid(owner)}]);
     let body = json!({"metadata": {"ownerReferences": references, "uid": Meta::uid(object)}});
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn claims() {
+    fn objects_are_kept_adopted_released_or_ignored_by_owner_and_selector() {
         let check = |owner_deleting, controller, matches, deleting, expect| {
             let owner = pod("me", None, owner_deleting);
             assert_eq!(

@@ -1,4 +1,4 @@
-//! Growing pauses per key, for work that must not be repeated in a tight loop.
+//! Exponential backoff per key, for work that must not be repeated in a tight loop.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -7,10 +7,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Keys remembered; beyond it those that have been quiet are dropped.
+/// The number of keys above which those that have been idle are dropped.
 const KEYS_LIMIT: usize = 10_000;
 
-/// See the module's documentation.
+/// Exponential backoff per key.
 pub(crate) struct Backoff<K> {
     shortest: Duration,
     longest: Duration,
@@ -26,7 +26,7 @@ impl<K: Eq + Hash> Backoff<K> {
         }
     }
 
-    /// None if the key may be worked on now (the next pause is longer then), else how long it has to wait.
+    /// Returns the key's remaining backoff. `None` means that the key may be processed now, and its next backoff is then longer.
     pub(crate) fn next(&self, key: K) -> Option<Duration> {
         let now = Instant::now();
         let mut keys = self.keys.lock();
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn pauses_grow() {
+    async fn the_backoff_of_a_key_grows() {
         let backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(3));
         assert_eq!(backoff.next("a"), None);
         assert_eq!(backoff.next("a"), Some(Duration::from_secs(1)));

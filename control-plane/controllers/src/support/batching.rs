@@ -18,11 +18,11 @@ pub(crate) const LONG_BATCH: Duration = Duration::from_secs(1);
 /// How long a status that is about to change again may stay unwritten.
 const STATUS_DELAY: Duration = Duration::from_secs(2);
 
-/// Changes of pods each second, and in a burst, up to which a cluster is quiet.
+/// The rate of pod changes per second up to which a cluster counts as quiet. The next constant is the allowed burst.
 const QUIET_RATE: f64 = 100.0;
 const QUIET_BURST: f64 = 200.0;
 
-/// How fast pods change: a leaky bucket, as of a time.
+/// The rate of pod changes, as the level of a leaky bucket and the time at which it was measured.
 pub(crate) struct Churn(Mutex<(f64, Instant)>);
 
 impl Churn {
@@ -47,7 +47,7 @@ impl Churn {
         *level
     }
 
-    /// From nothing in a quiet cluster to all of `longest`.
+    /// Scales `longest` by the current churn: from zero in a quiet cluster to the full duration in a busy one.
     fn scale(&self, longest: Duration) -> Duration {
         longest.mul_f64((self.add(0.0) / QUIET_BURST - 1.0).max(0.0))
     }
@@ -77,7 +77,7 @@ impl Batcher {
         self.queue.add_batched(key, self.churn.scale(self.period));
     }
 
-    /// Whether the key's status is left unwritten for now, if it `may_wait`. The key then comes again.
+    /// Returns whether the key's status write is postponed, which requires `may_wait`. A postponed key is requeued.
     pub(crate) fn postpones(&self, key: &ObjectKey, may_wait: bool) -> bool {
         let (now, delay) = (Instant::now(), self.churn.scale(STATUS_DELAY));
         let postpones = may_wait && !delay.is_zero() && {
@@ -107,7 +107,7 @@ mod tests {
 
     use super::*;
 
-    /// Reconciliations and writes of the status that so many changes of one owner's pods cause in ten seconds.
+    /// Returns the numbers of reconciliations and status writes that `changes` changes of one owner's pods cause in ten seconds.
     async fn work(changes: u32) -> (u32, u32) {
         let (queue, churn) = (Queue::new(), Churn::new());
         let batcher = Batcher {

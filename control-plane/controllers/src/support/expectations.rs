@@ -1,8 +1,8 @@
-//! What a controller has done but not yet seen come back through its informer.
+//! Expectations: the writes that a controller has made but not yet observed through its informer.
 //!
-//! Between a create and its arrival the informer lags behind; a controller that counted pods then would make too many.
-//! So it notes how many creations and which deletions it waits for, and leaves the key alone until they have been seen
-//! (or so much time has passed that they must have been missed).
+//! The informer lags behind a create, so a controller that counted pods in the meantime would create too many. It therefore records how
+//! many creations and which deletions it expects, and skips the key until they are observed (or until so much time has passed that they
+//! must have been missed).
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -11,12 +11,12 @@ use api_client::ObjectKey;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// After this time unseen expectations no longer hold a key back.
+/// The time after which unobserved expectations expire and no longer block a key.
 const EXPIRY: Duration = Duration::from_secs(300);
 
 struct Expected {
     creations: usize,
-    /// uids
+    /// The UIDs of the objects whose deletion is expected.
     deletions: HashSet<String>,
     since: Instant,
 }
@@ -26,7 +26,7 @@ struct Expected {
 pub(crate) struct Expectations(Mutex<HashMap<ObjectKey, Expected>>);
 
 impl Expectations {
-    /// To be called before the first of `count` creations.
+    /// Records that `count` creations are expected. Call it before the first of them.
     pub(crate) fn expect_creations(&self, key: &ObjectKey, count: usize) {
         self.change(key, |expected| expected.creations += count);
     }
@@ -35,14 +35,14 @@ impl Expectations {
         self.change(key, |expected| expected.deletions.extend(uids));
     }
 
-    /// A creation was seen, or will never be.
+    /// Records that an expected creation was observed, or will never be.
     pub(crate) fn creation_observed(&self, key: &ObjectKey) {
         if let Some(expected) = self.0.lock().get_mut(key) {
             expected.creations = expected.creations.saturating_sub(1);
         }
     }
 
-    /// A deletion was seen, or will never be.
+    /// Records that an expected deletion was observed, or will never be.
     pub(crate) fn deletion_observed(&self, key: &ObjectKey, uid: &str) {
         if let Some(expected) = self.0.lock().get_mut(key) {
             expected.deletions.remove(uid);
@@ -57,7 +57,7 @@ impl Expectations {
         })
     }
 
-    /// The owner is gone.
+    /// Drops the expectations of a deleted owner.
     pub(crate) fn forget(&self, key: &ObjectKey) {
         self.0.lock().remove(key);
     }
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_key_is_held_back_until_all_was_seen_or_time_has_passed() {
+    async fn a_key_is_blocked_until_its_expectations_are_observed_or_expire() {
         let expectations = Expectations::default();
         let key = ObjectKey::new("ns", "a");
         assert!(expectations.satisfied(&key));

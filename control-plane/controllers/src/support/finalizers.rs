@@ -5,7 +5,7 @@ use api_client::{Client, Kind, is_not_found};
 use super::Meta;
 use crate::error::Outcome;
 
-/// Writes the object so that it has the finalizer or not; one that is so already, or gone, is left alone.
+/// Adds or removes a finalizer, according to `wanted`. An object that is already in that state, or is deleted, is left alone.
 pub(crate) async fn set_finalizer<K: Kind>(
     client: &Client,
     object: &K,
@@ -41,7 +41,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn other_finalizers_stay() {
+    fn setting_a_finalizer_keeps_the_other_finalizers() {
         let check = |held: &[&str], wanted: bool, expect: Option<&[&str]>| {
             let volume = json!({"metadata": {"finalizers": held}});
             let volume: PersistentVolume = serde_json::from_value(volume).expect("a volume");

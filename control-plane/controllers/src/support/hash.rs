@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hashes_are_stable_and_safe() {
+    fn template_hashes_are_stable_and_label_safe() {
         let hash = computed_hash(&"template", None);
         assert_eq!(hash, computed_hash(&"template", None));
         assert_ne!(hash, computed_hash(&"template", Some(1)));

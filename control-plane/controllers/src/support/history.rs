@@ -1,6 +1,6 @@
-//! ControllerRevisions: the remembered pod templates of a DaemonSet or StatefulSet, for rolling updates and undo.
+//! ControllerRevisions: the stored pod templates of a DaemonSet or StatefulSet, for rolling updates and undo.
 //!
-//! Their data is written as upstream's controllers write it, which know a revision again by its bytes.
+//! Their data is written exactly as upstream's controllers write it, because those recognize a revision by its bytes.
 //!
 //! Upstream: `pkg/controller/history`.
 
@@ -19,18 +19,18 @@ use super::hash::{computed_hash, hash_of_bytes};
 use super::{Meta, Selector, claim_objects, owned_and_orphans, owner_reference};
 use crate::error::{Error, Outcome};
 
-/// Label of pods: which revision a pod was made from. Of a DaemonSet's revisions, too.
+/// The label on pods that names the revision from which they were created. A DaemonSet's revisions have it too.
 pub(crate) const REVISION_HASH: &str = "controller-revision-hash";
 /// Longest prefix of a revision's name.
 const NAME_PREFIX_LIMIT: usize = 223;
 
-/// How the revisions of a kind are named: by which hash, and under which label it stands.
+/// The naming scheme of a kind's revisions: the hash function, and the label that holds the hash.
 pub(crate) struct Naming {
     label: &'static str,
     hash: fn(&PodTemplateSpec, &Value, Option<i32>) -> String,
 }
 
-/// The same as upstream's: the hash is one of the data.
+/// The naming of StatefulSet revisions, which is the same as upstream's: the hash is computed from the revision's data.
 pub(crate) const STATEFUL_SET: Naming = Naming {
     label: "controller.kubernetes.io/hash",
     hash: |_, data, collisions| {
@@ -40,7 +40,8 @@ pub(crate) const STATEFUL_SET: Naming = Naming {
     },
 };
 
-/// Upstream hashes the template as Go prints it in memory. That cannot be followed: such hashes are our own.
+/// The naming of DaemonSet revisions. Upstream hashes the template as Go prints it from memory, which cannot be reproduced, so these hashes
+/// differ from upstream's.
 pub(crate) const DAEMON_SET: Naming = Naming {
     label: REVISION_HASH,
     hash: |template, _, collisions| computed_hash(template, collisions),
@@ -73,13 +74,13 @@ pub(crate) async fn revisions_of<O: Kind>(
     Ok(all)
 }
 
-/// The revision of the owner's current template and whether the owner's collision count has to be raised first.
+/// The revision of the owner's current template, or a hash collision, after which the owner's collision count must be raised first.
 pub(crate) enum Current {
     Revision(Arc<ControllerRevision>),
     Collision,
 }
 
-/// Finds or makes the revision for `template`. A revision that is not the newest becomes so (an undo).
+/// Finds or creates the revision for `template`. An existing revision that is not the newest is made the newest (an undo).
 pub(crate) async fn ensure_current<O: Kind>(
     client: &Client,
     owner: &O,
@@ -159,7 +160,7 @@ pub(crate) fn revision_hash(revision: &ControllerRevision) -> &str {
         .map_or_else(|| revision.name(), String::as_str)
 }
 
-/// Deletes the oldest revisions beyond `limit` that are not in use; none if it is negative.
+/// Deletes the oldest unused revisions beyond `limit`. A negative limit keeps all.
 pub(crate) async fn truncate_history(
     client: &Client,
     all: &[Arc<ControllerRevision>],
@@ -232,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn data_and_hash_of_a_stateful_set_are_upstreams() {
+    fn the_data_and_hash_of_a_stateful_set_revision_match_upstream() {
         let template = json!({"spec": {"containers": [{"name": "c", "image": "i<1>", "resources": {}}]},
             "metadata": {"labels": {"app": "db"}}});
         let template: PodTemplateSpec = serde_json::from_value(template).expect("a template");

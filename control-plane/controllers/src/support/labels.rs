@@ -14,7 +14,7 @@ use crate::error::{Error, Outcome};
 pub(crate) struct Selector(Option<LabelSelector>);
 
 impl Selector {
-    /// An absent selector matches nothing, an empty one everything.
+    /// Validates a label selector. An absent selector matches nothing, and an empty one matches everything.
     pub(crate) fn new(selector: Option<&LabelSelector>) -> Outcome<Self> {
         for requirement in selector
             .iter()
@@ -40,7 +40,7 @@ impl Selector {
         })
     }
 
-    /// Labels that everything has that is selected; none if nothing is.
+    /// Returns the labels that every selected object must have, or `None` if the selector matches nothing.
     pub(crate) fn required(&self) -> Option<Vec<Label<'_>>> {
         let selector = self.0.as_ref()?;
         let expressions = selector.match_expressions.iter().flatten();

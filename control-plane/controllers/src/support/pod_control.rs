@@ -1,4 +1,4 @@
-//! Creates and deletes pods in the name of their owner, with the events that users know, and batches that start small.
+//! Creates and deletes pods on behalf of their owner, with upstream's events and with slow-start batches.
 
 use std::future::Future;
 
@@ -10,12 +10,12 @@ use super::Meta;
 use crate::context::Context;
 use crate::support::join_in_turns;
 
-/// Pods created or deleted at most in one reconciliation of one owner.
+/// The maximum number of pods that are created or deleted in one reconciliation of one owner.
 pub(crate) const BURST_REPLICAS: usize = 500;
 /// Size of the first batch of creations; it doubles with each batch that succeeds.
 const FIRST_BATCH: usize = 1;
 
-/// Writes pods as one controller.
+/// Creates and deletes pods with the identity of one controller.
 #[derive(Clone)]
 pub(crate) struct PodControl {
     client: Client,
@@ -92,7 +92,7 @@ pub(crate) fn is_namespace_terminating(status: &Status) -> bool {
     })
 }
 
-/// Creations in flight for one owner.
+/// The maximum number of concurrent creations for one owner.
 const BATCH_LIMIT: usize = 32;
 
 /// Calls `create` `count` times in batches that double while all succeed: a mistake shows after one attempt, not after

@@ -18,21 +18,21 @@ pub(super) const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-co
 pub(crate) struct PodSummary {
     pub metadata: Arc<PartialMetadata>,
     pub created: Timestamp,
-    /// Empty before it is scheduled.
+    /// The name of the pod's node, which is empty before the pod is scheduled.
     pub node: Box<str>,
     pub is_deleting: bool,
     pub is_terminal: bool,
     pub is_evicted: bool,
-    /// Pending, then unknown, then running.
+    /// The rank of the pod's phase for deletion, in ascending order: pending, unknown, running.
     pub phase_rank: u8,
     pub readiness: Readiness,
     pub deletion_cost: i32,
-    /// Most restarts of any container, then of any sidecar.
+    /// The highest restart count among the containers, and the highest among the sidecars.
     pub restarts: (i32, i32),
     pub addresses: Box<[IpAddr]>,
     /// Host name and subdomain, if it has both.
     pub dns_name: Option<Box<(String, String)>>,
-    /// Sorted by name and protocol.
+    /// The pod's named ports, sorted by name and protocol.
     pub named_ports: Box<[NamedPort]>,
 }
 
@@ -74,7 +74,7 @@ impl Summary for PodSummary {
 }
 
 impl PodSummary {
-    /// For a pod that is at hand whole.
+    /// Builds the summary of a fully parsed pod.
     pub(crate) fn of(pod: &Pod) -> Arc<Self> {
         Arc::new(Self::new(pod, PartialMetadata::of(&pod.metadata)))
     }
@@ -91,12 +91,12 @@ impl PodSummary {
         &self.metadata.labels
     }
 
-    /// Neither finished nor being deleted.
+    /// Returns whether the pod is neither finished nor being deleted.
     pub(crate) fn is_active(&self) -> bool {
         !self.is_terminal && !self.is_deleting
     }
 
-    /// As endpoints name their pod.
+    /// Returns the reference with which endpoints name this pod.
     pub(crate) fn reference(&self) -> ObjectReference {
         ObjectReference {
             kind: Some("Pod".into()),

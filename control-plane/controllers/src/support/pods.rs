@@ -26,22 +26,22 @@ pub(crate) fn node_name(pod: &Pod) -> &str {
         .unwrap_or_default()
 }
 
-/// It has a node, and has not ended there.
+/// Returns whether the pod is scheduled to a node and has not finished.
 pub(crate) fn is_placed(pod: &Pod) -> bool {
     !node_name(pod).is_empty() && !is_terminal(pod)
 }
 
-/// Succeeded or failed: its containers will not run again.
+/// Returns whether the pod has succeeded or failed, so that its containers will not run again.
 pub(crate) fn is_terminal(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
-/// Neither finished nor being deleted.
+/// Returns whether the pod is neither finished nor being deleted.
 pub(crate) fn is_active(pod: &Pod) -> bool {
     !is_terminal(pod) && !pod.is_deleting()
 }
 
-/// Being deleted but not finished.
+/// Returns whether the pod is being deleted but has not finished.
 pub(crate) fn is_terminating(pod: &Pod) -> bool {
     !is_terminal(pod) && pod.is_deleting()
 }
@@ -79,7 +79,7 @@ impl Readiness {
         self.changed.filter(|_| self.is_ready)
     }
 
-    /// Ready for at least `min_ready_seconds`.
+    /// Returns whether the pod has been ready for at least `min_ready_seconds`.
     pub(crate) fn is_available(self, min_ready_seconds: i32, now: Timestamp) -> bool {
         self.is_ready
             && (min_ready_seconds == 0
@@ -142,8 +142,8 @@ pub(crate) fn pod_from_template(
     }
 }
 
-/// The `count` pods whose loss hurts least. `related` are all pods that serve the same purpose: a pod that shares its node
-/// with more of them goes first.
+/// Selects the `count` pods whose loss hurts least. `related` are all pods that serve the same purpose, and a pod that shares its node with
+/// more of them is deleted first.
 pub(crate) fn pods_to_delete(
     pods: &[Arc<PodSummary>],
     related: &[Arc<PodSummary>],
@@ -184,7 +184,7 @@ fn deletion_key(pod: &PodSummary, rank: usize, now: Timestamp) -> impl Ord + use
     )
 }
 
-/// Ages are compared by magnitude, so that among pods of about the same age the choice is spread.
+/// Returns the order of magnitude of an age, so that the choice among pods of about the same age is spread out.
 fn logarithmic_age(since: Timestamp, now: Timestamp) -> i64 {
     match now.duration_since(since).as_nanos() {
         nanoseconds if nanoseconds > 0 => i64::from(nanoseconds.ilog2()),
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_useful_pods_go_first() {
+    fn the_least_useful_pods_are_deleted_first() {
         let now = "2026-01-01T01:00:00Z".parse().expect("a time");
         let pods = [
             pod("crowded", "n1", "Running", true, 0),
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn many_pods_of_similar_age_have_one_order() {
+    fn the_deletion_order_of_pods_of_similar_age_is_a_total_order() {
         let now = "2026-01-01T01:00:00Z".parse().expect("a time");
         let similar = |at: usize| {
             let value = json!({"metadata": {"uid": (at * 37 % 101).to_string()}, "status": {

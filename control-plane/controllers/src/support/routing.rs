@@ -1,4 +1,4 @@
-//! Which owner has to look again when a pod changed.
+//! Routes each change of a pod to the queue of the owner that must be reconciled.
 
 use std::sync::Arc;
 
@@ -40,7 +40,7 @@ pub(crate) fn owned_and_orphans<O: Kind, K: Kind>(
     all
 }
 
-/// What the selector matches, and has no controller.
+/// Returns the objects that match the selector and have no controller.
 pub(crate) fn orphans<K: Kind>(
     dependents: &Informer<K>,
     namespace: &str,
@@ -64,8 +64,8 @@ pub(crate) struct Selectors<O> {
 }
 
 impl<O: Kind> Selectors<O> {
-    /// To be called before changes of the owners are put into the queue: an owner is then found here before its first
-    /// reconciliation reads what it selects, and no change falls between the two.
+    /// Builds the index and keeps it current. Call it before registering the handlers that queue the owners. An owner is then indexed
+    /// before its first reconciliation reads what it selects, and no change is lost between the two.
     pub(crate) fn new(context: &Context, selector: fn(&O) -> Outcome<Selector>) -> Self {
         let (owners, index) = (
             context.informer::<O>(),
@@ -117,8 +117,8 @@ fn resolve_key<O: Kind>(
     (*owners.metadata(&key)?.uid == *reference.uid).then_some(key)
 }
 
-/// Puts the owners (of kind `O`) of every dependent that changes into the queue, tells `expectations` what was seen, and
-/// for orphans asks every owner whose selector matches. Comes before the owners' own handlers, as [`Selectors::new`].
+/// Queues the owner (of kind `O`) of every dependent that changes, and updates `expectations`. For an orphan, it queues every owner whose
+/// selector matches. Like [`Selectors::new`], it must be called before the owners' own handlers are registered.
 pub(crate) fn route_dependents<O: Kind, K: Kind>(
     context: &Context,
     queue: &Batcher,

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentages_round_as_asked() {
+    fn percentages_round_up_or_down_as_requested() {
         for (value, total, up, expect) in [
             ("25%", 10, true, 3),
             ("25%", 10, false, 2),

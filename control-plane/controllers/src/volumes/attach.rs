@@ -1,8 +1,8 @@
-//! Attach-detach controller: a volume whose driver attaches volumes is attached to the nodes of its pods, and to no others.
+//! The attach-detach controller: attaches each attachable volume to the nodes of its pods, and to no others.
 //!
-//! It writes VolumeAttachments, which the driver's own controller carries out, and tells each node by its status what is there. A
-//! node mounts nothing that its status does not name, and says what it mounts before it looks there. So a volume leaves the status
-//! first, and is detached if the node says even then that it has not mounted it.
+//! It writes VolumeAttachments, which the driver's own controller carries out, and lists the attached volumes in each node's status. A node
+//! mounts nothing that its status does not list, and reports a volume as in use before it checks that list. So a volume is first removed
+//! from the status, and is detached only if the node then still does not report it as in use.
 //!
 //! Upstream: `pkg/controller/volume/attachdetach`.
 
@@ -32,7 +32,7 @@ use objects::Objects;
 use pending::PendingAttachments;
 use plan::{DesiredVolume, NodeState, Plan, ReconcilerState, has_spoken, mounted, plan, reported};
 
-/// Keys are the names of nodes.
+/// Starts the attach-detach controller. Its queue holds the names of nodes.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let controller = Arc::new(AttachDetach {
         context: context.clone(),
@@ -64,9 +64,9 @@ struct AttachDetach {
     objects: Arc<Objects>,
     pending: Arc<PendingAttachments>,
     memories: Mutex<HashMap<String, ReconcilerState>>,
-    /// Nodes that were deleted, as they were last, as long as something is attached to them.
+    /// The last state of deleted nodes, kept as long as volumes are attached to them.
     gone: Arc<Mutex<HashMap<String, Arc<Node>>>>,
-    /// Whether the informer shows all that the leader before us attached.
+    /// Whether the informer shows all attachments that the previous leader created.
     is_informed: AtomicBool,
 }
 
@@ -107,7 +107,7 @@ impl AttachDetach {
         }
     }
 
-    /// Writes what is attached into the node's status, and then detaches what the node has not mounted.
+    /// Writes the attached volumes to the node's status, and then detaches the planned volumes that the node has not mounted.
     async fn detach(&self, name: &str, view: &NodeState, plan: &Plan) -> Outcome {
         let known = view.node.as_deref().filter(|_| view.exists);
         let is_reported = known.is_none_or(|node| reported(node) == plan.attached);
@@ -173,7 +173,7 @@ impl AttachDetach {
         Ok(())
     }
 
-    /// Asks the volume's driver to attach it.
+    /// Asks the volume's driver to attach it to `node`.
     async fn request(&self, node: &str, name: &str, needed: &DesiredVolume) -> Outcome {
         let volume = &needed.volume;
         if volume.is_exclusive {
@@ -215,7 +215,7 @@ impl AttachDetach {
         }
     }
 
-    /// A new leader's informer may lack the last attachments of the former one.
+    /// Waits for the informer to catch up, because a new leader's informer may lack the last attachments of the previous leader.
     async fn wait_for_informer(&self) -> Outcome {
         if self.is_informed.load(Ordering::Relaxed) {
             return Ok(());

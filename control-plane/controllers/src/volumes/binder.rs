@@ -1,10 +1,10 @@
-//! persistentvolume-binder: brings claims and volumes together, and gives volumes back when their claim is gone.
+//! persistentvolume-binder: binds claims and volumes, and reclaims volumes whose claim is gone.
 //!
-//! A binding stands in both objects. The volume is written first, and only as it was read: it names one claim, so that no race,
-//! not even with a former leader, gives it to two. What a crash leaves half done, the next look at either object ends. Volumes
-//! that somebody has to make or to delete are left to their provisioner, which annotations tell so.
+//! A binding is recorded in both objects. The volume is written first, conditional on the version that was read. It names one claim, so no
+//! race, not even with a previous leader, binds it to two. If a crash leaves a binding half done, the next reconciliation of either object
+//! completes it. Creating and deleting volumes is left to their provisioner, which is told so by annotations.
 //!
-//! Keys are those of claims and, without a namespace, of volumes.
+//! The queue holds the keys of claims and, without a namespace, of volumes.
 //!
 //! Upstream: `pkg/controller/volume/persistentvolume`.
 
@@ -34,7 +34,7 @@ use crate::context::{Context, Controller, Queue};
 use crate::error::{Error, Outcome};
 use crate::support::{Meta, is_terminal, node_name};
 
-/// What events say that they come from.
+/// The source component of the binder's events.
 const SOURCE: &str = "persistentvolume-controller";
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -53,7 +53,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     })
 }
 
-/// The uid of each claim that waits and its last Event, so that nobody is told the same again and again.
+/// The UID and the last Event of each pending claim, so that the same Event is not repeated.
 type LastEvents = Arc<Mutex<HashMap<ObjectKey, (Option<String>, VolumeEvent)>>>;
 
 struct Binder {
@@ -128,7 +128,7 @@ impl Binder {
         }
     }
 
-    /// What the decision about a claim depends on.
+    /// Collects the objects on which the decision about a claim depends.
     async fn view(&self, key: &ObjectKey, claim: &PersistentVolumeClaim) -> Outcome<View> {
         if let Some(name) = storage::volume_name(claim) {
             let volume = ObjectKey::new("", name);
@@ -165,7 +165,7 @@ impl Binder {
         })
     }
 
-    /// Writes into volume and claim that they belong together, the volume first.
+    /// Binds a volume and a claim to each other, writing the volume first.
     async fn bind(
         &self,
         mut volume: Arc<PersistentVolume>,
@@ -212,8 +212,8 @@ impl Binder {
         }
     }
 
-    /// The claim that the volume is bound to, if it still exists. A volume that may be deleted for its absence is worth a
-    /// question to the API: its claim may be newer than what the informer shows.
+    /// Returns the claim to which the volume is bound, if it still exists. If the informer lacks the claim, the API is asked, because the
+    /// claim may be newer than the informer's state and its absence may cause the volume's deletion.
     async fn claim_of(
         &self,
         volume: &PersistentVolume,
@@ -254,7 +254,7 @@ impl Binder {
         Ok(())
     }
 
-    /// Undoes the binding of a volume whose claim has another one, or that is empty again.
+    /// Undoes the binding of a volume whose claim is bound to another volume, or that was recycled.
     async fn unbind(&self, volume: &PersistentVolume) -> Outcome {
         let free = self.volumes.update(&volume::unbound(volume)).await?;
         self.set_volume_phase(&free, AVAILABLE, "").await.map(drop)
@@ -290,7 +290,7 @@ impl Binder {
         self.claims.update_status(&changed).await.map(drop)
     }
 
-    /// Says why a claim waits, unless that was the last that was said.
+    /// Records an Event that says why a claim is pending, unless it equals the last one.
     fn record_once(
         &self,
         key: &ObjectKey,

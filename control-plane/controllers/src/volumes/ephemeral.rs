@@ -1,4 +1,4 @@
-//! Generic ephemeral volumes: makes the claim of each, owned by its pod, which takes it along.
+//! Generic ephemeral volumes: creates the claim of each such volume. The claim is owned by its pod, and is deleted with it.
 //!
 //! Upstream: `pkg/controller/volume/ephemeral`.
 
@@ -14,7 +14,7 @@ use crate::context::{Context, Controller, Queue};
 use crate::error::{Error, Outcome};
 use crate::support::{Meta, is_namespace_terminating, owner_reference};
 
-/// Keys are those of pods.
+/// Starts the ephemeral volume controller. Its queue holds the keys of pods.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let pods = context.informer::<Pod>();
     let claims = context.informer::<PersistentVolumeClaim>();

@@ -1,6 +1,6 @@
-//! persistentvolume-expander: says on a claim that asks for more who is waited for.
+//! persistentvolume-expander: reports on a claim that requests more storage which resizer it is waiting for.
 //!
-//! Every volume is grown by a resizer of its driver's own: one beside a CSI driver, or `local.rs` for the built-in one.
+//! Every volume is expanded by its driver's own resizer: a sidecar of a CSI driver, or `local.rs` for the built-in driver.
 //!
 //! Upstream: `pkg/controller/volume/expand`.
 
@@ -14,7 +14,7 @@ use super::{LOCAL_DRIVER, expansion};
 use crate::context::{Context, Controller, Queue};
 use crate::error::Outcome;
 
-/// What events say that they come from.
+/// The source component of the expander's events.
 const SOURCE: &str = "volume_expand";
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {

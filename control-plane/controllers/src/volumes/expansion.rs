@@ -1,4 +1,4 @@
-//! How a claim shows that it grows, as upstream's resizer and kubelet write it. Pure.
+//! The status of a claim during its expansion, as upstream's resizer and kubelet write it. Pure.
 
 use api_client::storage;
 use api_machinery::Quantity;
@@ -19,12 +19,12 @@ const CONDITIONS: [&str; 4] = [
     "NodeResizeError",
 ];
 
-/// How far it is.
+/// The stage of a volume's expansion.
 #[derive(Clone, Debug)]
 pub(crate) enum Stage {
-    /// The file system will follow when the volume is mounted the next time.
+    /// The file system will be expanded when the volume is next mounted.
     LeftToNode,
-    /// Not at this size: the user may ask for less, as long as it is more than the claim has.
+    /// The requested size is infeasible. The user may request less, as long as that is more than the claim's current size.
     Infeasible(String),
     Done,
 }
@@ -37,7 +37,7 @@ pub(crate) fn wanted(claim: &PersistentVolumeClaim) -> Option<Quantity> {
     (status.phase.as_deref() == Some("Bound") && asked > has).then_some(asked)
 }
 
-/// The claim's status on its way to `size`.
+/// Returns the claim's status at `stage` of its expansion to `size`.
 pub(crate) fn status(
     claim: &PersistentVolumeClaim,
     size: Quantity,
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bound_claim_may_ask_for_more() {
+    fn a_bound_claim_may_request_a_larger_size() {
         let size = |asked: &str, has: &str| {
             let claim = claim(
                 asked,
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn each_stage_replaces_the_one_before() {
+    fn each_expansion_stage_replaces_the_previous_one_in_the_status() {
         let mut claim = claim(
             "2Gi",
             json!({"phase": "Bound", "capacity": {"storage": "1Gi"}, "conditions": [{"type": "Other", "status": "True"}]}),

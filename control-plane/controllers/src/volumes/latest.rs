@@ -1,7 +1,6 @@
-//! The newest form of an object that is known: what the informer shows, or what this controller wrote after it.
+//! The latest known version of an object: the informer's copy, or this controller's own later write.
 //!
-//! One binding takes four writes. Who looked at the informer alone would meet each of them again, and begin again with what is
-//! shown in between.
+//! One binding takes four writes. With the informer alone, the controller would see each intermediate state again and start over from it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use crate::support::Meta;
 pub(crate) struct AssumeCache<K> {
     client: Client,
     informer: Informer<K>,
-    /// Objects that the informer does not show yet as they were written.
+    /// The objects that this controller wrote and that the informer does not show in that version yet.
     written: Mutex<HashMap<ObjectKey, Arc<K>>>,
 }
 
@@ -49,7 +48,7 @@ impl<K: Kind> AssumeCache<K> {
         }
     }
 
-    /// Objects that the informer's index shows for `value`, as they are by now: they may not belong there any more.
+    /// Returns the latest versions of the objects that the informer's index lists under `value`. They may no longer match that value.
     pub(crate) fn by_index(&self, index: &str, value: &str) -> Vec<Arc<K>> {
         let shown = self.informer.by_index(index, value).into_iter();
         shown

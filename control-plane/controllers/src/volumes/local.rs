@@ -1,7 +1,8 @@
-//! Local volumes: has the agent of the chosen node make a claim's volume, and delete it when nobody needs it any more.
+//! The local volume provisioner: has the agent of the selected node create a claim's volume, and delete it when it is no longer needed.
 //!
-//! It does what upstream's external-provisioner does beside a driver, with the same events. Agents are reached through the API's
-//! node proxy, so no node has permissions that a kubelet lacks. What one leader began, the next one ends: every call may come twice.
+//! It does what upstream's external-provisioner does beside a driver, with the same events. Agents are reached through the API's node
+//! proxy, so no node has permissions that a kubelet lacks. A new leader completes the work of the previous one, so every call may be
+//! repeated.
 
 mod agent;
 mod capacity;
@@ -37,10 +38,10 @@ pub(crate) use capacity::start as start_capacity;
 const TO_PROVISION: &str = "local volumes to make by node";
 /// Index: the node of every volume that is to be deleted.
 const TO_DELETE: &str = "local volumes to delete by node";
-/// The first and the longest pause before a claim is tried again that no node could serve.
+/// The initial and the maximum backoff for a claim that no node could serve.
 const PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(300)];
 
-/// Keys are those of claims, and of volumes, which have no namespace.
+/// Starts the local volume provisioner. Its queue holds the keys of claims and, without a namespace, of volumes.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let [shortest, longest] = PAUSES;
     let controller = Local {
@@ -118,7 +119,7 @@ impl Controller for Local {
 }
 
 impl Local {
-    /// Claims that ask for a volume, or for a larger one.
+    /// Registers the handler that queues claims that request a new or a larger volume.
     fn wake_for_claims(&self) {
         let keys = self.queue.clone();
         self.claims.on_change(move |change| {
@@ -154,7 +155,7 @@ impl Local {
         });
     }
 
-    /// Volumes that changed, and all that waits for a node.
+    /// Registers the handlers that queue changed volumes, and everything that is waiting for a node.
     fn wake_for_volumes(&self) {
         let keys = self.queue.clone();
         self.volumes.on_change(move |change| {
@@ -239,14 +240,14 @@ impl Local {
         Ok(())
     }
 
-    /// Whether a pod that has a node already waits for the claim. No other node would help it, and the binder would choose the
-    /// same one again at once, without end.
+    /// Returns whether a pod that is already scheduled is waiting for the claim. No other node would help that pod, and the binder would
+    /// select the same node again in an endless loop.
     fn is_used_on_a_node(&self, claim: &ObjectKey) -> bool {
         let pods = self.pods.by_index(storage::BY_CLAIM, &claim.to_string());
         pods.iter().any(|pod| is_placed(pod))
     }
 
-    /// Has a claim looked at again, the later the more often it failed. Its event has said why.
+    /// Requeues a claim with a backoff that grows with its failures. Its Event has already reported the cause.
     fn pause(&self, key: &ObjectKey) {
         let next = || self.pauses.next(key.clone());
         // The first response may be that it is due: the second says how long the pause is that begins now.
@@ -303,7 +304,7 @@ impl Local {
     }
 }
 
-/// Whether the claim waits for a volume of ours.
+/// Returns whether the claim is waiting for a volume from the local provisioner.
 fn is_asked_for(claim: &PersistentVolumeClaim) -> bool {
     claim.annotation(storage::STORAGE_PROVISIONER) == Some(NAME)
         && storage::volume_name(claim).is_none()

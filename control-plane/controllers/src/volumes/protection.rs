@@ -1,7 +1,7 @@
-//! Protection controllers: what is in use is deleted only when nothing uses it any more.
+//! The protection controllers: an object that is in use is deleted only when nothing uses it any more.
 //!
-//! Admission puts a finalizer on every new claim, volume and VolumeAttributesClass. These controllers take it off a deleted
-//! object that is no longer used, and put it on those that were made without admission.
+//! Admission adds a finalizer to every new claim, volume and VolumeAttributesClass. These controllers remove it from a deleted object that
+//! is no longer used, and add it to objects that were created without admission.
 //!
 //! Upstream: `pkg/controller/volume/pvcprotection`.
 
@@ -24,7 +24,7 @@ fn is_unsettled(object: &impl Meta, finalizer: &str) -> bool {
     object.is_deleting() == object.has_finalizer(finalizer)
 }
 
-/// The objects that are protected; each is looked at when it changes and is unsettled.
+/// Returns the informer of the protected objects, and queues each object that changes while its finalizer needs to be added or removed.
 fn watch<K: Kind>(context: &Context, queue: &Queue, finalizer: &'static str) -> Informer<K> {
     let informer = context.informer::<K>();
     let queue = queue.clone();

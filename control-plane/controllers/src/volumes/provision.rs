@@ -1,5 +1,5 @@
-//! What every provisioner does alike, as upstream's library for them has it: which claims want a volume, which volumes are to
-//! be deleted, and how a PersistentVolume looks. Pure.
+//! The rules that all provisioners share, as in upstream's provisioner library: which claims need a volume, which volumes to delete, and
+//! how to build a PersistentVolume. Pure.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::support::Meta;
 
-/// Holds a volume until its provisioner has deleted what it stands for, in whatever order users delete claim and volume.
+/// The finalizer that keeps a PersistentVolume until its provisioner has deleted the underlying storage, in whatever order users delete
+/// claim and volume.
 pub(crate) const FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
 
 /// Whether the provisioner of that name is to make a volume for the claim now.
@@ -30,7 +31,8 @@ pub(crate) fn wants_volume(
         && may_begin
 }
 
-/// The name of the volume that is made for the claim. It is the same at every attempt, so that two never become two volumes.
+/// Returns the name of the volume that is provisioned for the claim. It is the same for every attempt, so that two attempts never create
+/// two volumes.
 pub(crate) fn volume_name(claim: &PersistentVolumeClaim) -> String {
     format!("pvc-{}", claim.uid())
 }
@@ -72,13 +74,13 @@ pub(crate) fn volume(
     volume
 }
 
-/// A number of bytes with the largest suffix that loses nothing.
+/// Converts a number of bytes to a quantity with the largest suffix that represents it exactly.
 pub(crate) fn size(bytes: i64) -> Quantity {
     let format = api_machinery::QuantityFormat::BinarySi;
     Quantity(api_machinery::Quantity::from_integer(bytes, format).to_string())
 }
 
-/// Whether a volume that lives has to have [`FINALIZER`]: users may change its reclaim policy.
+/// Returns whether a volume that is not being deleted must have [`FINALIZER`]. That depends on its reclaim policy, which users may change.
 pub(crate) fn is_held(volume: &PersistentVolume) -> bool {
     storage::reclaim_policy(volume) == "Delete"
 }
@@ -112,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_is_made_when_its_location_is_known() {
+    fn a_volume_is_provisioned_once_its_location_is_known() {
         let check = |mode: &str, change: Value, expect: bool| {
             let found = wants_volume(&claim(change.clone()), &class(mode, "Delete"), NAME);
             assert_eq!(found, expect, "{mode} {change}");

@@ -1,6 +1,6 @@
-//! Stands in for scheduler and node agent: one node, on which every pod runs at once.
+//! A fake scheduler and node agent: one node, on which every pod runs at once.
 //!
-//! A pod whose image is `succeeds` or `fails` ends so; every other one becomes ready and stays.
+//! A pod whose image is `succeeds` or `fails` ends accordingly. Every other pod becomes ready and keeps running.
 
 use api_client::{Client, DeleteOptions, Patch, RawEvent};
 use futures::StreamExt;

@@ -11,7 +11,7 @@ use crate::fixture::Cluster;
 const DRIVER: &str = "disks.example";
 const BOUND: &str = "pv.kubernetes.io/bind-completed";
 
-/// A claim of this name, bound to a volume of the same name.
+/// Creates a claim named `name` that is bound to a volume of the same name.
 async fn bound(cluster: &Cluster, name: &str, driver: &str) {
     let spec = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "", "volumeName": name,
         "resources": {"requests": {"storage": "1Gi"}}});
@@ -146,7 +146,7 @@ async fn a_volume_moves_to_another_node_when_the_first_is_done_with_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_volumes_that_need_it_are_attached() {
+async fn only_volumes_whose_driver_requires_it_are_attached() {
     let cluster = Cluster::start().await;
     let driver =
         json!({"metadata": {"name": "folders.example"}, "spec": {"attachRequired": false}});
@@ -172,7 +172,7 @@ async fn only_volumes_that_need_it_are_attached() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_out_of_service_loses_its_volumes() {
+async fn volumes_are_detached_from_a_node_that_is_out_of_service() {
     let cluster = Cluster::start().await;
     bound(&cluster, "disk", DRIVER).await;
     cluster

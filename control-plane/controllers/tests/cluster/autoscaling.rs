@@ -1,4 +1,4 @@
-//! Horizontal autoscaling over metrics that others offer: what is said until they do, and what is done then.
+//! Tests horizontal autoscaling on metrics from an adapter: what is reported while there is none, and how it scales once there is.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,7 +74,7 @@ async fn workload(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metrics_that_nobody_offers_are_named() {
+async fn an_autoscaler_reports_metrics_that_no_adapter_serves() {
     let cluster = Cluster::start_with(often).await;
     workload(&cluster).await;
     let hits = json!({"type": "Pods", "pods": {"metric": {"name": "hits"}, "target": {"type": "AverageValue", "averageValue": "10"}}});
@@ -112,7 +112,7 @@ async fn metrics_that_nobody_offers_are_named() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metrics_of_an_adapter_scale() {
+async fn an_autoscaler_scales_on_metrics_from_an_adapter() {
     const NAME: &str = "horizontal-pod-autoscaler-controller";
     let without = |options: &mut Options| {
         options.controllers = format!("*,-{NAME}").parse().expect("a list");

@@ -1,4 +1,4 @@
-//! Claims and volumes find each other, and let go again. The test plays the provisioner, as one outside the cluster would.
+//! Tests the binding and release of claims and volumes. The test acts as an external provisioner.
 
 use std::collections::BTreeSet;
 
@@ -129,7 +129,7 @@ async fn two_binders_at_once_give_each_volume_to_one_claim() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_provisioner_is_told_what_to_make_and_where() {
+async fn a_provisioner_is_told_which_volume_to_create_and_on_which_node() {
     let cluster = Cluster::start().await;
     cluster
         .create_in::<PersistentVolumeClaim>("default", claim("data", json!({})))
@@ -189,7 +189,7 @@ async fn a_provisioner_is_told_what_to_make_and_where() {
     cluster.stop().await;
 }
 
-/// The scheduler has no part in it, so that nobody would choose another node.
+/// The scheduler is not involved with a pod that already has a node, so nothing would select another node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refused_claim_stays_with_the_node_of_its_pod() {
     let cluster = Cluster::start().await;
@@ -230,7 +230,7 @@ async fn a_refused_claim_stays_with_the_node_of_its_pod() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_may_choose_from_both_sides() {
+async fn users_may_pre_bind_from_the_volume_or_from_the_claim() {
     let cluster = Cluster::start().await;
     let kept = json!({"claimRef": {"namespace": "default", "name": "wished"}, "capacity": {"storage": "9Gi"}});
     for disk in [
@@ -278,7 +278,7 @@ async fn users_may_choose_from_both_sides() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_recycled_volume_serves_others() {
+async fn a_recycled_volume_becomes_available_to_other_claims() {
     let cluster = Cluster::start().await;
     let disk = volume("disk", json!({"persistentVolumeReclaimPolicy": "Recycle"}));
     cluster.create::<PersistentVolume>(disk).await;

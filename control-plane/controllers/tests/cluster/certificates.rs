@@ -179,7 +179,7 @@ async fn a_node_gets_no_certificate_for_the_names_of_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn names_are_protected_before_an_informer_shows_them() {
+async fn serving_certificate_names_are_protected_even_if_the_informers_lag() {
     const APPROVER: &str = "certificatesigningrequest-approving-controller";
     let cluster = cluster_without(APPROVER).await;
     cluster.eventually::<Node>("", agent::NODE, |_| true).await;
@@ -213,7 +213,7 @@ async fn names_are_protected_before_an_informer_shows_them() {
     cluster.stop().await;
 }
 
-/// The certificate would get the last of them, so that is the one that must be checked.
+/// The certificate would get the last of several common names, so that is the one that must be checked.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_second_common_name_does_not_make_a_node_another_user() {
     let cluster = Cluster::start().await;

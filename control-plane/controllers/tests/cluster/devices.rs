@@ -71,7 +71,7 @@ async fn a_claim_from_a_template_lasts_as_long_as_its_pod_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_shared_claim_is_deallocated_after_its_last_pod_which_a_taint_evicts() {
+async fn a_shared_claim_is_deallocated_after_a_taint_evicts_its_last_pod() {
     let cluster = Cluster::start().await;
     for (claim, device) in [("shared", "d0"), ("other", "d1")] {
         cluster

@@ -21,10 +21,10 @@ use crate::fixture::Cluster;
 
 const NS: &str = "default";
 
-/// The reason and the code with which a request fails, if it does.
+/// A function that returns the reason and status code with which a request fails, or `None` to let it pass.
 type Rejection = Box<dyn Fn(&Call) -> Option<(&'static str, u16)> + Send + Sync>;
 
-/// The API as one controller sees it.
+/// An API backend with injected faults, for one controller.
 pub struct Faulty {
     backend: Arc<dyn Backend>,
     rejection: Rejection,
@@ -160,7 +160,7 @@ async fn a_restored_slice_without_an_owner_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dependent_that_changes_all_the_time_is_collected() {
+async fn a_constantly_changing_dependent_is_garbage_collected() {
     let cluster = cluster_without("garbage-collector-controller").await;
     let is_versioned =
         |call: &Call| String::from_utf8_lossy(&call.body).contains(r#""resourceVersion":""#);
@@ -207,7 +207,7 @@ fn failing_at_first(cluster: &Cluster, part: &'static str) -> Client {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn failed_writes_of_quotas_and_aggregated_roles_are_repeated() {
+async fn failed_writes_of_quotas_and_aggregated_roles_are_retried() {
     let cluster = Cluster::start().await;
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"pods": "1"}}});
     cluster.create_in::<ResourceQuota>(NS, quota).await;

@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::agent;
 use crate::writes::Recorded;
 
-/// What has not happened after this time will not.
+/// The timeout for everything that a test waits for.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 const BETWEEN_LOOKS: Duration = Duration::from_millis(20);
 
@@ -149,8 +149,8 @@ impl Cluster {
         }
     }
 
-    /// Runs one controller a second time, with its own view of the cluster, as a leader does that does not know yet that it was
-    /// deposed. No fence stops it here.
+    /// Runs a second instance of one controller with its own view of the cluster, like a leader that does not know yet that it was deposed.
+    /// No fence stops it here.
     pub fn run_again(&self, controller: &str) {
         let options = Options {
             controllers: controller.parse().expect("a controller"),
@@ -171,7 +171,7 @@ impl Cluster {
         self.server.reader()
     }
 
-    /// Stops the controllers, which must end by themselves, and must have written as upstream's do.
+    /// Stops the controllers, and asserts that they end by themselves and made only the writes that upstream's make.
     pub async fn stop(self) {
         self.shutdown.cancel();
         tokio::time::timeout(WAIT_TIMEOUT, self.controllers)

@@ -1,6 +1,6 @@
-//! The garbage collector against a plain model: an object goes exactly when it has owner references and none of them leads to an
-//! object. Seeded histories have wrong names, uids, kinds and namespaces, cycles, all three policies, and CRDs that change their
-//! versions, are not served for a while, go and come back.
+//! Tests the garbage collector against a plain model: an object is deleted exactly when it has owner references and none of them resolves.
+//! Seeded histories have wrong names, UIDs, kinds and namespaces, cycles, all three propagation policies, and CRDs that change their
+//! versions, are not served for a while, or are deleted and recreated.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Kind {
     ConfigMap,
-    /// Cluster-scoped, and its names may hold any sign.
+    /// A cluster-scoped kind whose names may contain any character.
     ClusterRole,
     Widget,
 }
@@ -38,7 +38,7 @@ struct Reference {
 
 #[derive(Clone, Debug)]
 struct Object {
-    /// How it is rightly referred to.
+    /// The correct owner reference to this object.
     id: Reference,
     namespace: String,
     owners: Vec<Reference>,
@@ -51,7 +51,7 @@ impl Object {
     }
 }
 
-/// One history, in two namespaces and an API group of its own.
+/// One random sequence of operations, in two namespaces and an API group of its own.
 struct History<'a> {
     cluster: &'a Cluster,
     seed: u64,
@@ -149,7 +149,8 @@ impl History<'_> {
         owners.iter().map(reference).collect()
     }
 
-    /// Mostly right. A cluster-scoped object refers to no namespaced kind: that would keep it for ever.
+    /// Returns a random owner reference, which is usually correct. A cluster-scoped dependent never refers to a namespaced kind, because
+    /// that would keep it forever.
     fn any_reference(&mut self, dependent: Kind) -> Option<Reference> {
         let mut reference = self.objects.choose(&mut self.random)?.id.clone();
         match self.random.random_range(0..10) {

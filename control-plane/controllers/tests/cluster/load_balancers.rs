@@ -1,4 +1,4 @@
-//! Services of type LoadBalancer get addresses, give them back, and are left to other controllers.
+//! Tests that Services of type LoadBalancer get and release addresses, and that those of other controllers are left alone.
 
 use crate::fixture::Cluster;
 use k8s_openapi::api::core::v1::{Pod, Service};
@@ -19,7 +19,7 @@ async fn create(cluster: &Cluster, name: &str, class: Option<&str>) {
         .await;
 }
 
-/// Waits for `ADDRESS REASON FINALIZERS`.
+/// Waits until the Service's state, formatted as `ADDRESS REASON FINALIZERS`, equals `expect`.
 async fn shows(cluster: &Cluster, name: &str, expect: &str) {
     let holds = |service: &Service| {
         let status = json!(service.status);
@@ -42,7 +42,7 @@ async fn set_ingress(cluster: &Cluster, name: &str, ingress: Value) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_address_that_is_given_back_goes_to_a_service_that_waits() {
+async fn a_released_address_goes_to_a_waiting_service() {
     let cluster = with_pool(true).await;
     for (name, expect) in [
         ("a", "192.0.2.1 PoolAddress 1"),
@@ -63,7 +63,7 @@ async fn an_address_that_is_given_back_goes_to_a_service_that_waits() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_controller_is_not_fought() {
+async fn services_of_another_load_balancer_controller_are_left_alone() {
     let cluster = with_pool(true).await;
     create(&cluster, "classed", Some("example.com/other")).await;
     create(&cluster, "taken", None).await;
@@ -88,7 +88,7 @@ async fn another_controller_is_not_fought() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn turned_off_it_hands_its_services_back() {
+async fn a_disabled_load_balancer_controller_releases_its_services() {
     let cluster = with_pool(false).await;
     create(&cluster, "a", None).await;
     let condition = json!({"type": "xebec.io/LoadBalancer", "status": "True", "reason": "PoolAddress",
@@ -103,7 +103,7 @@ async fn turned_off_it_hands_its_services_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_status_from_metallb_holds_others_up_only_while_it_has_pods() {
+async fn a_status_from_metallb_blocks_other_services_only_while_metallb_has_pods() {
     let cluster = with_pool(true).await;
     cluster
         .eventually::<k8s_openapi::api::core::v1::ServiceAccount>("default", "default", |_| true)

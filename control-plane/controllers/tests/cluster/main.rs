@@ -43,7 +43,7 @@ fn selector(app: &str) -> serde_json::Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_namespace_is_furnished_and_later_emptied() {
+async fn a_namespace_gets_its_default_objects_and_is_emptied_on_deletion() {
     let cluster = Cluster::start().await;
     cluster
         .create::<Namespace>(json!({"metadata": {"name": "team"}}))
@@ -71,7 +71,7 @@ async fn a_namespace_is_furnished_and_later_emptied() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deployment_rolls_over_and_is_collected() {
+async fn a_deployment_rolls_out_a_new_template_and_is_garbage_collected() {
     let cluster = Cluster::start().await;
     let deployment = |image: &str| {
         json!({"metadata": {"name": "web", "namespace": "default"},
@@ -119,7 +119,7 @@ async fn a_deployment_rolls_over_and_is_collected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_foreground_deletion_takes_the_owner_last() {
+async fn a_foreground_deletion_removes_the_owner_last() {
     let cluster = Cluster::start().await;
     cluster
         .create_in::<ReplicaSet>("default", json!({"metadata": {"name": "web"},
@@ -155,7 +155,7 @@ async fn a_foreground_deletion_takes_the_owner_last() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_service_knows_its_endpoints() {
+async fn a_service_gets_endpoints_for_its_pods() {
     let cluster = Cluster::start().await;
     cluster
         .create_in::<ReplicationController>("default", json!({"metadata": {"name": "web"},
@@ -374,7 +374,7 @@ async fn a_daemon_set_keeps_a_pod_on_every_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_get_addresses_and_schedules_make_jobs() {
+async fn nodes_get_pod_cidrs_and_cron_jobs_create_jobs() {
     let cluster = Cluster::start().await;
     let addressed = |node: &Node| {
         node.spec.as_ref().and_then(|s| s.pod_cidr.as_deref()) == Some("10.42.0.0/24")
@@ -402,7 +402,7 @@ async fn nodes_get_addresses_and_schedules_make_jobs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_budget_says_how_many_pods_may_go() {
+async fn a_disruption_budget_reports_how_many_pods_may_be_evicted() {
     let cluster = Cluster::start().await;
     cluster
         .create_in::<Deployment>(
@@ -493,7 +493,7 @@ async fn a_silent_node_is_marked_and_its_pods_get_no_traffic() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_settled_cluster_is_not_written_to() {
+async fn a_settled_cluster_receives_no_writes() {
     let cluster = Cluster::start().await;
     let spec =
         json!({"replicas": 2, "selector": selector("web"), "template": template("web", "one")});
@@ -563,7 +563,7 @@ fn never() -> serde_json::Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_schedule_that_never_comes_is_reported() {
+async fn a_cron_schedule_that_never_fires_is_reported() {
     let cluster = Cluster::start().await;
     cluster.create_in::<CronJob>("default", never()).await;
     let reports = |event: &Event| event.reason.as_deref() == Some("InvalidSchedule");

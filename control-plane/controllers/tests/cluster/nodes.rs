@@ -1,4 +1,4 @@
-//! When a silent node is noticed, and what becomes of the pods of nodes that are down or tainted.
+//! Tests when a silent node is detected, and what happens to the pods of nodes that are down or tainted.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ fn now() -> String {
         .to_string()
 }
 
-/// Waits until the node counts as silent; returns for how long it has been so.
+/// Waits until the node's Ready condition is `Unknown`, and returns the time since its last heartbeat.
 async fn noticed(cluster: &Cluster, name: &str, last_sign: Timestamp) -> SignedDuration {
     let is_unknown = |node: &Node| {
         let conditions = node.status.as_ref().and_then(|s| s.conditions.as_ref());
@@ -33,7 +33,7 @@ async fn noticed(cluster: &Cluster, name: &str, last_sign: Timestamp) -> SignedD
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn silence_is_noticed_when_its_time_is_over() {
+async fn a_silent_node_is_detected_when_its_grace_period_ends() {
     let cluster = Cluster::start_with(|options| {
         options.node_lifecycle.monitor_grace_period = GRACE;
         options.node_lifecycle.startup_grace_period = GRACE;
@@ -137,7 +137,7 @@ fn is_ready(pod: &Pod) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_toleration_ends_under_a_taint_without_time_added() {
+async fn a_toleration_expires_even_if_the_taint_has_no_time_added() {
     let cluster = Cluster::start().await;
     running_pod(
         &cluster,

@@ -1,4 +1,4 @@
-//! Owners that are recreated over what `kubectl delete --cascade=orphan` left: they take it over, and restart no pod.
+//! Tests owners that are recreated after `kubectl delete --cascade=orphan`: they adopt the orphans, and restart no pod.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ fn uids(all: &BTreeMap<String, (String, String)>) -> Vec<(&String, &String)> {
     all.iter().map(|(name, (uid, _))| (name, uid)).collect()
 }
 
-/// Makes `owner`, deletes it alone, makes it again; `D` are the objects that it owns itself beside pods.
+/// Creates `owner`, deletes it without its dependents, and creates it again. `D` is the kind that it owns directly besides pods.
 async fn survive<O: Kind, D: Kind>(owner: Value, settled: fn(&O) -> bool, owns_pods: bool) {
     let cluster = Cluster::start().await;
     let former = cluster.create_in::<O>("default", owner.clone()).await;
@@ -57,7 +57,7 @@ async fn survive<O: Kind, D: Kind>(owner: Value, settled: fn(&O) -> bool, owns_p
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stateful_set_takes_over_pods_and_revisions() {
+async fn a_recreated_stateful_set_adopts_its_pods_and_revisions() {
     let spec = json!({"replicas": 2, "serviceName": "db", "selector": selector("db"), "template": template("db", "one")});
     let settled = |set: &StatefulSet| {
         let status = set.status.clone().unwrap_or_default();
@@ -68,7 +68,7 @@ async fn a_stateful_set_takes_over_pods_and_revisions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_daemon_set_takes_over_pods_and_revisions() {
+async fn a_recreated_daemon_set_adopts_its_pods_and_revisions() {
     let spec = json!({"selector": selector("logs"), "template": template("logs", "one")});
     let settled = |set: &DaemonSet| {
         let status = set.status.clone().unwrap_or_default();
@@ -79,7 +79,7 @@ async fn a_daemon_set_takes_over_pods_and_revisions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deployment_takes_over_its_replica_set() {
+async fn a_recreated_deployment_adopts_its_replica_set() {
     let spec =
         json!({"replicas": 2, "selector": selector("web"), "template": template("web", "one")});
     let settled = |deployment: &Deployment| {

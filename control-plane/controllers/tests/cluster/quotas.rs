@@ -11,7 +11,7 @@ use crate::fixture::Cluster;
 use crate::never;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_quota_follows_deletions_of_kinds_that_come_after_it() {
+async fn a_quota_follows_deletions_of_kinds_that_were_added_after_it() {
     const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";
     let cluster = Cluster::start().await;
     let keeping = tokio::spawn(admission::run_quota_controller(
@@ -68,7 +68,7 @@ async fn a_quota_follows_deletions_of_kinds_that_come_after_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn view_reads_metrics_without_the_role_that_metrics_server_brings_and_removes() {
+async fn the_view_role_reads_metrics_without_metrics_servers_aggregated_role() {
     let cluster = Cluster::start().await;
     let keeping = auth::rbac::aggregate_cluster_roles(cluster.client.clone(), cluster.reader());
     let keeping = tokio::spawn(keeping);

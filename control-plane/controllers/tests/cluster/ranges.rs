@@ -1,4 +1,4 @@
-//! Further ranges of Service addresses: ready, used, and gone only when no address is left in them.
+//! Tests additional ServiceCIDRs: they become ready, are used, and are removed only when no address is left in them.
 
 use crate::fixture::Cluster;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod, Service};
@@ -17,7 +17,7 @@ fn says(status: &'static str, reason: &'static str) -> impl Fn(&ServiceCIDR) -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_further_range_gives_addresses_until_it_is_deleted() {
+async fn an_additional_service_cidr_allocates_addresses_until_it_is_deleted() {
     let cluster = Cluster::start().await;
     cluster
         .eventually::<ServiceCIDR>("", "kubernetes", says("True", ""))
@@ -47,7 +47,7 @@ async fn a_further_range_gives_addresses_until_it_is_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_are_told_how_long_to_keep_secrets_and_pods_get_their_own_claims() {
+async fn nodes_get_a_ttl_annotation_and_pods_get_their_ephemeral_claims() {
     let cluster = Cluster::start().await;
     let has_ttl = |node: &Node| {
         let annotations = node.metadata.annotations.as_ref();

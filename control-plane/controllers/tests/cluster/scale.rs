@@ -1,4 +1,4 @@
-//! What only large clusters meet: informers that lag, collections of many pages, storms of events.
+//! Tests situations that only large clusters meet: lagging informers, collections of many pages, and storms of events.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,7 +23,7 @@ use crate::{selector, template};
 const LEASES: &str = "kube-node-lease";
 const RENEWALS: usize = 3;
 
-/// Its watch of Leases shows nothing. The node renews just before the first few reads of its Lease, and then dies.
+/// A backend whose watch of Leases delivers nothing. The node renews its Lease just before the first few reads of it, and then dies.
 struct Lagging(Client, AtomicUsize);
 
 #[async_trait]
@@ -52,7 +52,7 @@ impl Backend for Lagging {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_lives_while_it_renews_although_no_informer_shows_it() {
+async fn a_node_stays_ready_while_it_renews_its_lease_even_if_the_informer_lags() {
     let only = |name: &str| name.parse().expect("a controller");
     let cluster = Cluster::start_with(|options| options.controllers = only("ttl-controller")).await;
     cluster
@@ -101,7 +101,7 @@ async fn a_namespace_of_several_pages_is_emptied() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ten_events_count_all_pods_of_a_replica_set() {
+async fn ten_aggregated_events_count_all_created_pods_of_a_replica_set() {
     let cluster = Cluster::start().await;
     let spec =
         json!({"replicas": 15, "selector": selector("web"), "template": template("web", "one")});

@@ -1,4 +1,4 @@
-//! Controllers that cannot go on: they try again, ever more rarely.
+//! Tests that controllers that cannot make progress retry with a growing backoff.
 
 use std::time::Duration;
 
@@ -9,14 +9,15 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Event, LimitRange, Pod};
 use serde_json::json;
 
-/// How long the failures are left alone, and how long they are counted after that.
+/// How long the test lets the failures back off before it starts counting writes.
 const SETTLING: Duration = Duration::from_secs(3);
 const WATCHED: Duration = Duration::from_secs(3);
-/// Each of the four is due for one or two attempts in that time; each may be written down in an event and a status.
+/// The maximum number of writes while the test counts. Each of the four workloads is due for one or two attempts, and each attempt may
+/// write an event and a status.
 const WRITES_LIMIT: u64 = 4 * 2 * 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refused_pods_are_tried_ever_more_rarely() {
+async fn rejected_pod_creations_are_retried_with_a_growing_backoff() {
     let cluster = Cluster::start().await;
     let limits = json!([{"type": "Container", "max": {"memory": "1Mi"}}]);
     cluster

@@ -1,11 +1,11 @@
-//! Lasting tokens of service accounts, from the empty Secret to the end of the account.
+//! Tests the legacy tokens of service accounts, from the empty Secret to the deletion of the account.
 
 use crate::fixture::Cluster;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_secret_is_filled_and_goes_with_its_account() {
+async fn a_token_secret_is_filled_and_deleted_with_its_account() {
     let cluster = Cluster::start().await;
     let account = cluster
         .create_in::<ServiceAccount>("default", json!({"metadata": {"name": "ci"}}))

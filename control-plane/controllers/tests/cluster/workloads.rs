@@ -31,7 +31,7 @@ async fn running(cluster: &Cluster, count: usize, image: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_surge_goes_on_when_the_new_pod_has_been_ready_long_enough() {
+async fn a_surge_continues_when_the_new_pod_has_been_ready_long_enough() {
     let cluster = Cluster::start().await;
     let strategy =
         json!({"updateStrategy": {"rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}}});
@@ -74,7 +74,7 @@ async fn a_daemon_set_restores_its_deleted_revision() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stateful_set_without_a_partition_updates_pods_that_go_at_once() {
+async fn a_stateful_set_without_a_partition_updates_pods_that_disappear_immediately() {
     let cluster = Cluster::start().await;
     let spec = json!({"replicas": 2, "updateStrategy": {"type": "RollingUpdate"},
         "template": {"spec": {"terminationGracePeriodSeconds": 0}}});
@@ -105,7 +105,7 @@ async fn an_annotation_rolls_a_deployment_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_budget_names_the_owner_that_has_no_scale() {
+async fn a_disruption_budget_names_the_owner_that_has_no_scale_subresource() {
     let cluster = Cluster::start().await;
     let spec = json!({"selector": null, "template": {"spec": {"restartPolicy": "Never"}}});
     cluster.create_in::<Job>("default", workload(spec)).await;

@@ -17,7 +17,8 @@ use serde_json::json;
 use crate::fixture::Cluster;
 use crate::{selector, template};
 
-/// Identity, verbs and resources, from the source of Kubernetes 1.36 (`pkg/controller`). Everybody may also record events.
+/// The writes that upstream's controllers make, as identity, verbs and resources, from the source of Kubernetes 1.36 (`pkg/controller`).
+/// Every controller may also record events.
 const UPSTREAM: &str = "
 attachdetach-controller create,delete volumeattachments
 attachdetach-controller patch nodes/status
@@ -152,7 +153,7 @@ impl Backend for Recorded {
     }
 }
 
-/// What the audit log holds when upstream's kube-controller-manager runs the same steps.
+/// The content of the audit log when upstream's kube-controller-manager runs the same steps.
 const AUDITED: &str = "
 deployment-controller create replicasets
 deployment-controller delete replicasets
@@ -173,7 +174,7 @@ statefulset-controller update statefulsets/status
 ";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rollout_a_job_and_a_stateful_set_leave_upstreams_audit_log() {
+async fn a_rollout_a_job_and_a_stateful_set_produce_the_same_audit_log_as_upstream() {
     let cluster = Cluster::start().await;
     let workload = |name| {
         let spec = json!({"replicas": 2, "revisionHistoryLimit": 0, "selector": selector(name), "template": template(name, "one")});

@@ -1,4 +1,4 @@
-//! The default configuration at work.
+//! Tests of flow control with the default FlowSchemas and priority levels.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ fn with_defaults(limits: InflightLimits) -> FlowControl {
     flow
 }
 
-/// From `USER GROUP VERB /PATH` or `USER GROUP VERB RESOURCE[/SUBRESOURCE] [NAMESPACE]`.
+/// Parses a request from `USER GROUP VERB /PATH` or `USER GROUP VERB RESOURCE[/SUBRESOURCE] [NAMESPACE]`.
 fn digest(line: &'static str) -> RequestDigest<'static> {
     let mut words = line.split(' ');
     let [user, group, verb, path, namespace] = [(); 5].map(|()| words.next().unwrap_or_default());
@@ -37,7 +37,7 @@ fn digest(line: &'static str) -> RequestDigest<'static> {
     }
 }
 
-/// All seats that such requests get without waiting, up to 1000.
+/// Admits copies of `request` until one would have to wait, at most 1000, and returns their seats.
 fn fill(flow: &FlowControl, request: &RequestDigest<'_>) -> Vec<Seats> {
     let schema = flow.classify(request);
     let enter = || flow.enter(&schema, request, 1, None).now_or_never()?.ok();
@@ -45,7 +45,7 @@ fn fill(flow: &FlowControl, request: &RequestDigest<'_>) -> Vec<Seats> {
 }
 
 #[test]
-fn requests_find_their_schema() {
+fn requests_match_the_expected_flow_schema() {
     let flow = with_defaults(InflightLimits::default());
     for case in [
         "a masters delete pods n = exempt",
@@ -68,7 +68,7 @@ fn requests_find_their_schema() {
 }
 
 #[tokio::test]
-async fn a_busy_level_borrows_and_gives_back() {
+async fn busy_priority_level_borrows_seats_and_returns_them() {
     let flow = with_defaults(InflightLimits::default());
     let (person, pod) = (
         digest("a authenticated get pods"),
@@ -89,7 +89,7 @@ async fn a_busy_level_borrows_and_gives_back() {
 }
 
 #[tokio::test]
-async fn a_deleted_level_serves_those_that_wait() {
+async fn deleted_priority_level_still_serves_its_queued_requests() {
     let flow = with_defaults(InflightLimits::default());
     let request = digest("a authenticated get pods");
     let (held, schema) = (fill(&flow, &request), flow.classify(&request));
@@ -111,7 +111,7 @@ async fn a_deleted_level_serves_those_that_wait() {
 }
 
 #[tokio::test]
-async fn without_priority_and_fairness_the_two_limits_hold() {
+async fn max_inflight_limits_hold_without_priority_and_fairness() {
     for (read_only, mutating, expect) in [
         (7, 3, [7, 3, 1000]),
         (0, 3, [1000, 3, 1000]),

@@ -1,11 +1,11 @@
-//! Fairness in simulated time, and the counts under random operations.
+//! Tests of fairness in simulated time, and of the seat counts under random operations.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::*;
 
-/// Each flow has the queue of its number.
+/// Creates a queue set in which flow number N uses queue N.
 fn level(seats: usize) -> QueueSet {
     let queuing = Queuing {
         queues: 64,
@@ -33,7 +33,8 @@ fn request(hash: u64, seats: usize) -> Request {
     }
 }
 
-/// Flows keep so many requests under way, of so many seats and milliseconds. For each: seat-milliseconds, and the longest wait.
+/// Simulates flows, each given as concurrent requests, seats per request and milliseconds per request. Returns each flow's
+/// seat-milliseconds and longest wait.
 fn simulate(flows: &[(usize, usize, u64)]) -> Vec<(u64, u128)> {
     let (mut set, mut results) = (level(8), vec![(0, 0); flows.len()]);
     for (flow, (count, seats, _)) in flows.iter().enumerate() {
@@ -98,7 +99,7 @@ fn only_the_flow_that_floods_or_stalls_is_rejected() {
 }
 
 #[test]
-fn no_seat_is_lost_and_nobody_waits_at_an_idle_level() {
+fn no_seat_leaks_and_no_request_waits_at_an_idle_level() {
     for seed in 0..50 {
         let (mut set, mut random) = (level(4), StdRng::seed_from_u64(seed));
         let mut below = |limit: usize| random.random_range(0..limit);

@@ -1,4 +1,4 @@
-//! What a deletion took along. Pure.
+//! Finds the objects that were deleted in a cascade from another deletion. Pure.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
@@ -15,14 +15,14 @@ pub(super) fn may_concern(entry: &Entry) -> bool {
     }
 }
 
-/// What a deleted object has in common with the object that took it along.
+/// The relation between an object deleted in a cascade and the object whose deletion caused it.
 #[derive(PartialEq, Eq, Hash)]
 enum Link<'a> {
-    /// The UID of its namespace.
+    /// The object was in the namespace with this UID.
     Namespace(&'a str),
-    /// The plural and the group of its CRD.
+    /// The object was an instance of the CRD with this plural and group.
     Crd((&'a str, &'a str)),
-    /// The UID of an owner.
+    /// The object was owned by the object with this UID.
     Owner(&'a str),
     /// The namespace and the name of the Service of these Endpoints.
     Service(&'a str, &'a str),
@@ -38,12 +38,12 @@ pub(super) struct Index<'a> {
 pub(super) struct Cascade<'a> {
     /// One entry for each object, the deleted object itself first.
     pub members: Vec<&'a Entry>,
-    /// The journal has dropped or missed a part.
+    /// Whether the journal has dropped or missed some deletions of the cascade.
     pub is_incomplete: bool,
 }
 
 impl<'a> Index<'a> {
-    /// `entries` is sorted.
+    /// Builds the index over `entries`, which must be sorted.
     pub fn new(entries: &'a [Entry]) -> Self {
         let (mut by_uid, mut deletions) = (HashMap::new(), HashMap::new());
         for entry in entries {
@@ -76,7 +76,8 @@ impl<'a> Index<'a> {
         found.map_or(&[], Vec::as_slice)
     }
 
-    /// The request to delete the object, if the entry is its removal and the journal still has that request.
+    /// Returns the entry of the delete request if `entry` is the object's final removal and the journal still has that request. Otherwise
+    /// returns `entry`.
     fn request_of(&self, entry: &'a Entry) -> &'a Entry {
         let mut own = self.of_object(entry).iter().copied();
         let previous = own.rfind(|other| other.change.id < entry.change.id);

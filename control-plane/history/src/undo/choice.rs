@@ -1,4 +1,4 @@
-//! Which of the journal's changes a name or a period means. Pure.
+//! Chooses the journal's changes that an undo by object name or by period refers to. Pure.
 
 use std::collections::HashSet;
 
@@ -7,7 +7,7 @@ use api_machinery::SignedDuration;
 use crate::api::Action;
 use crate::journal::{CLAIMS, Entry};
 
-/// What others write this soon after an object's restoration is their reaction to it.
+/// The time after an object's restoration within which other users' writes count as a reaction to it.
 const REACTION: SignedDuration = SignedDuration::from_mins(1);
 
 /// The changes that a user may mean by naming only an object. A creation is never among them, because its undo would delete.
@@ -21,7 +21,8 @@ pub(super) struct Candidates<'a> {
     pub is_restored: bool,
 }
 
-/// `entries` are those of one name, sorted. The writes of an undo do not count, so repeating a command means the same change.
+/// Finds the candidates for an undo among the sorted `entries` of one object name. The writes of an undo are ignored, so a repeated command
+/// refers to the same change.
 pub(super) fn by_name<'a>(entries: &'a [Entry], user: &str) -> Candidates<'a> {
     let (mut found, mut restored) = (Candidates::default(), None);
     for entry in entries {
@@ -56,7 +57,8 @@ pub(super) struct Period<'a> {
     pub after_undo: Vec<&'a Entry>,
 }
 
-/// `entries` are all of the period, sorted, also those that `is_wanted` rejects. A cascade comes back with the deletion that caused it.
+/// Selects the wanted changes of a period. `entries` are all entries of the period, sorted, including those that `is_wanted` rejects. A
+/// cascade is restored with the deletion that caused it.
 pub(super) fn in_period<'a>(
     entries: &'a [Entry],
     is_wanted: impl Fn(&Entry) -> bool,
@@ -95,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_means_its_last_deletion_or_a_later_update() {
+    fn undo_by_name_picks_the_last_deletion_or_a_later_update() {
         let check = |actions: &[&str], expect: (Option<u64>, Option<u64>, bool)| {
             let lines = actions
                 .iter()
@@ -132,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_period_ends_where_its_undo_began() {
+    fn undo_of_a_period_excludes_changes_after_its_earlier_undo() {
         let entries = journal(&[
             "update secrets/earlier a undo=99",
             "delete deployments.apps/web b user=ci",

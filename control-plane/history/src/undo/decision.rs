@@ -28,7 +28,7 @@ impl Decision {
         }
     }
 
-    /// The object keeps the field managers that it names, so that their next apply meets no conflict.
+    /// Creates a decision to write `body`. The object keeps the field managers that it names, so that their next apply causes no conflict.
     pub fn write(effect: Effect, body: Value) -> Self {
         let marks = api_server::Undo {
             keeps_managers: true,
@@ -80,7 +80,8 @@ impl Decision {
         }
     }
 
-    /// Shows a missing permission in the plan, before anything is written. The request itself is authorized again.
+    /// Authorizes the decision's request, so that the plan shows a missing permission before anything is written. The request itself is
+    /// authorized again.
     pub async fn authorized(self, caller: &Caller<'_>, entry: &Entry) -> Self {
         let Some((_, verb, name)) = self.request(entry) else {
             return self;

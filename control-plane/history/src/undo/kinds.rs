@@ -1,4 +1,4 @@
-//! What is particular to some kinds when a deleted object comes back. Pure.
+//! Special handling of some kinds when a deleted object is restored. Pure.
 
 use std::collections::HashSet;
 
@@ -14,18 +14,18 @@ pub(super) const PODS: (&str, &str) = ("", "pods");
 pub(super) const SERVICES: (&str, &str) = ("", "services");
 pub(super) const ACCOUNTS: (&str, &str) = ("", "serviceaccounts");
 
-/// Objects come back in this order.
+/// The stages in which deleted objects are restored, in order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
     Container,
-    /// What tokens and bindings refer to.
+    /// Objects that tokens and bindings refer to.
     Identity,
-    /// What pods need, and what restricts them.
+    /// Objects that pods need or that restrict pods.
     Configuration,
-    /// After the objects above, so that a namespace that was over its quota gets its Secrets and claims back.
+    /// ResourceQuotas. They follow the earlier stages, so that a namespace that was over its quota gets its Secrets and claims back.
     Quota,
     Workload,
-    /// Their webhooks may be among the workloads.
+    /// Endpoints and all remaining kinds. They come after the workloads, which may include their webhooks.
     Rest,
 }
 
@@ -42,7 +42,8 @@ pub(super) fn stage(entry: &Entry) -> Stage {
     }
 }
 
-/// Its controller does without it, so it never holds up an undo.
+/// Returns whether the entry is a ReplicaSet or ControllerRevision deleted with its owner. Its controller can do without it, so it never
+/// blocks an undo.
 pub(super) fn is_rollout_history(entry: &Entry) -> bool {
     matches!(
         entry.change.group_resource(),
@@ -51,7 +52,7 @@ pub(super) fn is_rollout_history(entry: &Entry) -> bool {
         && !entry.owners.is_empty()
 }
 
-/// Why an object stays deleted.
+/// Returns the reason not to restore a deleted object, if there is one.
 pub(super) fn reason_to_skip(entry: &Entry, object: &Value, is_root: bool) -> Option<&'static str> {
     let belonged_to_pod = object
         .owner_references()
@@ -75,7 +76,7 @@ pub(super) fn is_blank_account(entry: &Entry, content: &Value) -> bool {
         && *content == serde_json::json!({"metadata": {}})
 }
 
-/// A node never starts the containers of a UID again once it has stopped them.
+/// Prepares a deleted pod to be restored with a new UID, because a node never restarts the containers of a UID once it has stopped them.
 pub(super) fn pod(mut decision: Decision) -> Decision {
     let pod = &mut decision.body;
     let managers = pod.list(&["metadata", "managedFields"]);
@@ -99,7 +100,8 @@ pub(super) fn pod(mut decision: Decision) -> Decision {
     Decision::write(Effect::Restore, decision.body).noted("it starts again, with a new UID")
 }
 
-/// Creation merges a pod's `matchLabelKeys` into its selectors, and rejects a key that is there twice.
+/// Removes the selector terms that came from a pod's `matchLabelKeys`. Creation merges those keys into the selectors again, and rejects
+/// duplicates.
 fn remove_merged_label_keys(value: &mut Value) {
     let keys = value.list(&["matchLabelKeys"]).to_vec();
     if let Some(Value::Array(expressions)) = value.pointer_mut("/labelSelector/matchExpressions") {
@@ -112,7 +114,8 @@ fn remove_merged_label_keys(value: &mut Value) {
     }
 }
 
-/// Only the status says which revision the pods below the partition run. Without it, a canary would go to all of them.
+/// Restores a StatefulSet with `status.currentRevision`, which alone says which revision the pods below the partition run. Without it, a
+/// canary would roll out to all of them.
 pub(super) fn stateful_set(mut decision: Decision) -> Decision {
     let revision = decision.body.field(&["status", "currentRevision"]);
     decision.marks.status = revision.map(
@@ -127,7 +130,8 @@ pub(super) fn token_account(secret: &Value) -> Option<&str> {
     (secret["type"] == "kubernetes.io/service-account-token" && !uid.is_empty()).then_some(uid)
 }
 
-/// If a finished Job stayed away, the next apply or `helm upgrade` would create it and run it.
+/// Decides how to restore a Job. A finished Job is restored too, because otherwise the next apply or `helm upgrade` would create and run it
+/// again.
 pub(super) fn job(mut decision: Decision, deleted: Timestamp) -> Decision {
     let is_verdict = |condition: &&Value| {
         condition["status"] == "True"
@@ -158,7 +162,8 @@ pub(super) fn job(mut decision: Decision, deleted: Timestamp) -> Decision {
     })
 }
 
-/// Its concurrency policy counts the active Jobs. With the time of its last run it would catch up on those that it has missed.
+/// Restores a CronJob with `status.active`, which its concurrency policy needs. The time of its last run is left out, or it would catch up
+/// on missed runs.
 pub(super) fn cron_job(mut decision: Decision) -> Decision {
     decision.marks.status = decision
         .body
@@ -195,7 +200,7 @@ pub(super) fn service_addresses(service: &Value) -> Vec<String> {
         .collect()
 }
 
-/// A Service gets those of its addresses that are not `taken`.
+/// Restores a Service with those of its addresses and node ports that are not `taken`.
 pub(super) fn service(mut decision: Decision, taken: &HashSet<String>) -> Decision {
     let service = &mut decision.body;
     let is_taken = |address: &&Value| taken.contains(&address.to_string());

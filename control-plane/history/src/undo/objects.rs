@@ -1,4 +1,4 @@
-//! What the cluster holds now. It is read with the server's permissions, and no response quotes it.
+//! Reads the cluster's current objects for an undo. They are read with the server's permissions, and no response quotes them.
 
 use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::kinds::service_addresses;
 use crate::journal::Entry;
 
-/// That of a collection if `name` is empty.
+/// Returns the API path of an object, or of its collection if `name` is empty.
 pub(super) fn path(api_version: &str, resource: &str, namespace: &str, name: &str) -> String {
     let root = if api_version.contains('/') {
         "apis"

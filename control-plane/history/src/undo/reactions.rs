@@ -35,7 +35,7 @@ pub(super) fn concerns_releases(entry: &Entry) -> bool {
     is_of_helm_chart(entry) || entry.change.name.starts_with(RELEASE_RECORD)
 }
 
-/// Helm's writes from the deletion of a HelmChart until the next HelmChart of that name. `related` is sorted.
+/// Returns Helm's writes between the deletion of a HelmChart and the next HelmChart of that name. `related` must be sorted.
 pub(super) async fn uninstallation<'a>(
     host: &dyn Host,
     deletion: &Entry,
@@ -63,7 +63,7 @@ pub(super) async fn uninstallation<'a>(
     Ok(writes)
 }
 
-/// The writes of a person's `helm uninstall`, which the HelmChart of a release with data waits for. `entries` are sorted.
+/// Returns the writes of a manual `helm uninstall`, which the HelmChart of a release with data waits for. `entries` must be sorted.
 async fn uninstalled_by_hand<'a>(
     host: &dyn Host,
     namespace: &str,
@@ -148,7 +148,7 @@ fn ordinals(set: &Value) -> Range<i64> {
     start..start + set.number(&["spec", "replicas"]).unwrap_or(1)
 }
 
-/// The owner references of a claim, without those to pods. None if it has no such owner.
+/// Returns the owner references of a claim except those to pods, or `None` if no pod owns it.
 pub(super) fn owners_without_pods(claim: &Value) -> Option<Vec<Value>> {
     let all = claim.owner_references();
     let others = Vec::from_iter(all.iter().filter(|owner| owner.kind() != "Pod").cloned());
@@ -204,7 +204,7 @@ impl<'a> ScaleDown<'a> {
         found
     }
 
-    /// The claims that still exist, and will go with their pods.
+    /// Returns targets for the claims that still exist but will be deleted with their pods.
     pub fn condemned_claims(&self, host: &dyn Host) -> Vec<Target> {
         let update = self.update;
         let namespace = Some(update.change.namespace.as_str());

@@ -12,7 +12,7 @@ use crate::selection::Selection;
 
 #[derive(Default)]
 pub(super) struct Request {
-    /// Sorted, and never empty.
+    /// The changes to undo. They are sorted, and there is at least one.
     pub changes: Vec<Entry>,
     /// The number of further changes that the user may not see.
     pub hidden: usize,
@@ -110,7 +110,7 @@ impl Request {
         Ok(())
     }
 
-    /// An update hides an earlier deletion only when nothing of that deletion is left to undo.
+    /// Chooses between an object's last deletion and a later update. The update is chosen only if nothing of the deletion is left to undo.
     async fn choose<'e>(
         &mut self,
         caller: &mut Caller<'_>,

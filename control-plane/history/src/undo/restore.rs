@@ -17,7 +17,7 @@ use crate::states::content;
 pub(super) const OWNERS: &[&str] = &["metadata", "ownerReferences"];
 /// How long controllers may take to delete the pods of a workload that was deleted with its claim.
 const POD_DELETION_LAG: SignedDuration = SignedDuration::from_secs(10);
-/// What an object that is overwritten keeps of its own.
+/// The fields that keep their current values when an undo overwrites an object.
 const KEPT: [&[&str]; 7] = [
     &["metadata", "uid"],
     &["metadata", "resourceVersion"],
@@ -29,7 +29,7 @@ const KEPT: [&[&str]; 7] = [
 ];
 
 impl Undo<'_> {
-    /// `current` is the object that has its name now.
+    /// Decides how to undo the deletion of the target. `current` is the object that has its name now, if any.
     pub(super) async fn decide_deletion(
         &self,
         target: &Target,
@@ -148,7 +148,7 @@ impl Undo<'_> {
         }
     }
 
-    /// Why the object has no place to come back to.
+    /// Returns the reason why the object has no place to be restored to, if there is one.
     fn obstacle(&self, entry: &Entry) -> Option<String> {
         let (change, namespace) = (&entry.change, &entry.change.namespace);
         if !namespace.is_empty() && !self.restores(&entry.namespace_uid) {
@@ -182,7 +182,8 @@ impl Undo<'_> {
         (!comes_back).then(|| format!("its CRD is gone; first run `xebec undo crd/{crd}`"))
     }
 
-    /// The garbage collector would delete an object that names a missing owner. An owner that was overwritten has a new UID.
+    /// Returns the object's owner references whose owners exist, with the new UID of an owner that was overwritten. The garbage collector
+    /// would delete an object that names a missing owner.
     async fn living_owners(&self, object: &Value) -> Result<Vec<Value>, Status> {
         let mut living = Vec::new();
         for reference in object.owner_references() {
@@ -257,7 +258,8 @@ impl Undo<'_> {
         })
     }
 
-    /// The token controller deletes the Secret of a token whose ServiceAccount is missing or has another UID.
+    /// Adapts the restore of a token Secret to its current ServiceAccount. The token controller deletes the Secret if that account is
+    /// missing or has another UID.
     async fn restore_secret(&self, mut decision: Decision) -> Result<Decision, Status> {
         let secret = &decision.body;
         let Some(earlier) = kinds::token_account(secret) else {
@@ -286,7 +288,7 @@ impl Undo<'_> {
         })
     }
 
-    /// Another object has taken the name.
+    /// Decides how to restore the `earlier` object when another object, `current`, has taken its name.
     fn replace(&self, target: &Target, mut earlier: Value, current: &Value) -> Decision {
         let entry = &target.entry;
         for field in KEPT {

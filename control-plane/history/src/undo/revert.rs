@@ -16,7 +16,7 @@ use crate::journal::{self, CLAIMS, VOLUMES};
 use crate::states::{States, content};
 
 const MANAGERS: &[&str] = &["metadata", "managedFields"];
-/// Conflicting fields that a note names.
+/// The maximum number of conflicting fields that a step's note lists.
 const NAMED_FIELDS_LIMIT: usize = 5;
 
 /// Whether the object is still the one that the target's change wrote.
@@ -24,7 +24,7 @@ fn is_same(target: &Target, current: &Value) -> bool {
     current.uid() == target.entry.change.uid && !current.is_being_deleted()
 }
 
-/// Takes a claim from the pod with which the garbage collector would delete it.
+/// Removes a claim's owner references to pods, so that the garbage collector does not delete the claim with its pod.
 pub(super) fn keep_claim(target: &Target, current: Option<Value>) -> Decision {
     let claim = current.filter(|claim| is_same(target, claim));
     let Some((owners, mut claim)) =
@@ -118,7 +118,7 @@ struct Revert<'a> {
     /// The paths of the fields that did not have the value which an update gave them.
     conflicts: BTreeSet<Vec<String>>,
     has_content: bool,
-    /// No other write has changed the field managers.
+    /// Whether the field managers are reverted too, which holds while no other write has changed them.
     keeps_managers: bool,
 }
 
@@ -285,7 +285,7 @@ mod tests {
         }
 
         #[test]
-        fn a_revert_keeps_later_changes_and_can_be_repeated(before in spec(), after in spec(), later in spec()) {
+        fn revert_keeps_later_changes_and_is_idempotent(before in spec(), after in spec(), later in spec()) {
             prop_assume!(before != after);
             let object = |spec: &Value, other: &Value| json!({"kind": "Widget", "spec": spec, "other": other});
             let states = States { before: object(&before, &json!(0)), after: object(&after, &json!(0)) };

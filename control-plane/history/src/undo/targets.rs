@@ -10,19 +10,19 @@ use super::kinds::{Stage, stage};
 use crate::api::{Action, Change};
 use crate::journal::Entry;
 
-/// Owner references may form a cycle.
+/// The maximum depth to which owner references are followed, because they may form a cycle.
 const DEPTH_LIMIT: usize = 16;
 
 /// The net effect that an undo has on one object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Goal {
-    /// It was created.
+    /// The object was created, so the undo deletes it.
     Delete,
-    /// It was only updated.
+    /// The object was only updated, so the undo reverts the updates.
     Revert,
-    /// It was deleted, perhaps after updates.
+    /// The object was deleted, perhaps after updates, so the undo restores it.
     Restore,
-    /// It is a claim that a scale-down is about to delete with its pod.
+    /// The object is a claim that a scale-down is about to delete with its pod, so the undo keeps it.
     Keep,
 }
 
@@ -119,7 +119,8 @@ pub(super) fn of(changes: &[(Entry, Cause)], related: &[Entry]) -> (Vec<Target>,
     (targets, is_incomplete)
 }
 
-/// `changes` are those of one object, the oldest first. None if it was created and deleted again.
+/// Computes the undo's target from the `changes` of one object, the oldest first. Returns `None` if the object was created and deleted
+/// again.
 fn net_effect(changes: &[(&Entry, Cause, bool)]) -> Option<Target> {
     let newest = |actions: &[Action]| {
         let mut all = changes.iter();
@@ -159,12 +160,12 @@ pub(super) fn namespaces_with_replacements<'a>(
 /// The order of an undo's writes.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Order {
-    /// A created object has the name of one that is restored.
+    /// Deletes a created object that has the name of an object to be restored.
     FreeName(Reverse<Stage>),
-    /// The second value is the number of ancestors. Dependents come before their owners, so that no controller replaces one with
-    /// a blank object.
+    /// Restores or reverts an object. The second value is its number of ancestors: dependents come before their owners, so that no
+    /// controller replaces one with a blank object.
     Write(Stage, Reverse<usize>),
-    /// The other created objects go last, when nothing uses them any more.
+    /// Deletes the remaining created objects. They go last, when nothing uses them any more.
     Delete(Reverse<Stage>),
 }
 
@@ -208,8 +209,8 @@ pub(super) fn stages(targets: Vec<Target>) -> Vec<Vec<Target>> {
 pub(super) mod tests {
     use super::*;
 
-    /// Each line is `ACTION RESOURCE/NAME UID`, followed by any of `owner=UID`, `undo=ID`, `user=NAME` and `cascade`. IDs count from 1,
-    /// and the changes are an hour apart.
+    /// Builds journal entries from lines of the form `ACTION RESOURCE/NAME UID`, followed by any of `owner=UID`, `undo=ID`, `user=NAME` and
+    /// `cascade`. IDs count from 1, and the changes are an hour apart.
     pub fn journal(lines: &[&str]) -> Vec<Entry> {
         let entry = |(id, line): (u64, &&str)| {
             let words = Vec::from_iter(line.split(' '));
@@ -275,7 +276,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_name_returns_to_the_object_that_had_it_first() {
+    fn undo_gives_a_reused_name_back_to_the_original_object() {
         let replaced = [
             "delete secrets/s a",
             "create secrets/s b",
@@ -290,7 +291,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn claims_and_dependents_come_back_before_their_workloads() {
+    fn claims_and_dependents_are_restored_before_their_workloads() {
         let uninstalled = [
             "delete statefulsets.apps/db set",
             "delete controllerrevisions.apps/db-1 revision owner=set cascade",
@@ -306,7 +307,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_claim_whose_deletion_is_older_than_the_journal_comes_back() {
+    fn claim_is_restored_even_if_its_delete_request_predates_the_journal() {
         let removal = "finalize persistentvolumeclaims/data claim";
         check(&[removal], &[1], "Restore claim");
         let namespace = [

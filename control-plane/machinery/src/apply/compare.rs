@@ -43,10 +43,11 @@ impl Comparison {
     }
 }
 
-/// Compares `old` with `new`.
+/// Compares `old` with `new` and returns the added, removed and modified fields.
 ///
 /// # Errors
-/// A list item that cannot be named.
+///
+/// Fails if an item of an associative list has no valid key.
 pub(super) fn compare(node: impl TypeRef, old: &Value, new: &Value) -> Result<Comparison, String> {
     let found = compare_values(node, Some(old), Some(new))?;
     Ok(Comparison {
@@ -56,7 +57,8 @@ pub(super) fn compare(node: impl TypeRef, old: &Value, new: &Value) -> Result<Co
     })
 }
 
-/// The difference at one location and below it. Parents record it under the location's name, so that no path is made.
+/// The difference at one location in an object and below it. The parent records it under the location's path element, so that no full path
+/// is built.
 #[derive(Default)]
 struct Diff {
     removed: Entry,
@@ -64,7 +66,7 @@ struct Diff {
     added: Entry,
 }
 
-/// The differences at the locations in a map or list.
+/// The differences at the entries of a map or the items of a list.
 #[derive(Default)]
 struct ChildDiffs {
     removed: Vec<(PathElement, Entry)>,
@@ -102,7 +104,7 @@ impl ChildDiffs {
 }
 
 impl Diff {
-    /// The location itself: it came, went or changed.
+    /// Marks this location itself as added, removed or modified.
     fn mark(&mut self, old: Option<&Value>, new: Option<&Value>) {
         let entry = match (old, new) {
             (None, _) => &mut self.added,
@@ -126,7 +128,7 @@ fn compare_values(
     }
 }
 
-/// A location where the two differ.
+/// Computes the difference at a location where `old` and `new` are known to differ.
 fn changed_field(
     node: impl TypeRef,
     old: Option<&Value>,
@@ -192,7 +194,7 @@ fn items(node: impl TypeRef, old: Option<&Value>, new: Option<&Value>) -> Result
     Ok(all.found())
 }
 
-/// The items of one name.
+/// Compares the list items that share one key, before and after. Duplicates count as a single field.
 fn one(node: impl TypeRef, before: &[&Value], after: &[&Value]) -> Result<Diff, String> {
     let (first, then) = (before.first().copied(), after.first().copied());
     // Duplicates count as one field: it goes where single items take their place, and the other way round.
@@ -221,7 +223,7 @@ fn name(node: impl TypeRef, index: usize, item: &Value) -> Result<PathElement, S
         .map_err(|error| format!(": element {index}: {error}"))
 }
 
-/// An error with the name of the location below which it happened.
+/// Prefixes an error message with the path element below which it occurred.
 fn within(element: &PathElement, error: &str) -> String {
     shown(format_args!("{element}{error}"), MAX_SHOWN_BYTES)
 }

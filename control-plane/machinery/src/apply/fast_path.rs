@@ -1,4 +1,4 @@
-//! Whether a write changes only what its manager owns already, as most writes do: decided without naming a single field.
+//! A fast check of whether a write changes only fields that its manager already owns, as most writes do. It builds no field paths.
 
 use serde_json::{Map, Value};
 
@@ -6,16 +6,16 @@ use super::field_set::{FieldSet, below, below_field, is_member};
 use super::shape::{Shape, TypeRef};
 use crate::lookup::{member, same};
 
-/// What a write did to the fields of one manager.
+/// How the fields that a write changed relate to the fields that one manager owns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OwnershipChange {
-    /// It changed nothing, or what nobody owns.
+    /// The write changed nothing, or only fields that nobody owns.
     Nothing,
-    /// All that it changed is the manager's.
+    /// The manager owns every field that the write changed.
     Own,
-    /// None of what it changed is the manager's.
+    /// The manager owns none of the fields that the write changed.
     Foreign,
-    /// Some of both, or something came or went.
+    /// The write changed both owned and other fields, or added or removed a field.
     Mixed,
 }
 
@@ -29,21 +29,21 @@ impl OwnershipChange {
     }
 }
 
-/// Two forms of a location, and what the manager's `fieldsV1` have there.
+/// The old and new value at one location in an object, with the manager's `fieldsV1` at that location.
 #[derive(Clone, Copy)]
 pub(super) struct Change<'a, P> {
     pub(super) node: P,
     pub(super) old: &'a Value,
     pub(super) new: &'a Value,
     pub(super) owned: Option<&'a Value>,
-    /// Fields that do not count, with all below them.
+    /// The reset fields, which are ignored together with everything below them.
     pub(super) reset: Option<&'a FieldSet>,
-    /// Fields that do not count themselves.
+    /// The fields that no manager can own. They are ignored, but the fields below them are not.
     pub(super) nobodys: Option<&'a FieldSet>,
 }
 
 impl<'a, P: TypeRef> Change<'a, P> {
-    /// For two forms that differ.
+    /// Classifies the change by who owns the changed fields. The old and the new value must differ.
     pub(super) fn touch(self) -> OwnershipChange {
         let shape = self.node.shape(self.new);
         if self.node.shape(self.old) != shape {

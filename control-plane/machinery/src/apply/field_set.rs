@@ -29,7 +29,7 @@ impl Entry {
 }
 
 impl FieldSet {
-    /// A set of paths of plain fields.
+    /// Builds a set from paths that consist only of field names.
     pub fn of_fields(paths: &[&[&str]]) -> FieldSet {
         let mut set = FieldSet::default();
         for path in paths {
@@ -42,7 +42,7 @@ impl FieldSet {
         set
     }
 
-    /// Adds the field at `path`; the whole object, the empty path, is owned by nobody.
+    /// Adds the field at `path`. The empty path is ignored, because nobody owns the whole object.
     pub(super) fn insert(&mut self, path: &[PathElement]) {
         if let Some((last, parents)) = path.split_last() {
             let mut set = self;
@@ -53,7 +53,7 @@ impl FieldSet {
         }
     }
 
-    /// The set of these entries, in any order. What is named more than once is a member as a whole.
+    /// Builds a set from entries in any order. An element that occurs more than once becomes a member with nothing below it.
     pub(super) fn new(mut entries: Vec<(PathElement, Entry)>) -> FieldSet {
         entries.sort_by(|(a, _), (b, _)| a.cmp(b));
         entries.dedup_by(|(element, _), (first, entry)| {
@@ -85,7 +85,7 @@ impl FieldSet {
         &mut self.0[location].1
     }
 
-    /// The entry of a field; for sets of few.
+    /// Finds the entry of the field `name` by linear search, which suits small sets.
     pub(super) fn field(&self, name: &str) -> Option<&Entry> {
         let is_it =
             |element: &PathElement| matches!(element, PathElement::Field(field) if field == name);
@@ -149,7 +149,7 @@ impl FieldSet {
         FieldSet(entries.collect())
     }
 
-    /// The members that are not in `other`; a parent in `other` does not take its children away.
+    /// Returns the members that are not in `other`. A parent in `other` does not remove its children.
     pub(super) fn difference(self, other: &FieldSet) -> FieldSet {
         self.reduced(other, |ours, theirs| Entry {
             member: ours.member && !theirs.member,
@@ -171,7 +171,7 @@ impl FieldSet {
         })
     }
 
-    /// What `left` leaves of the entries that both have; the others stay as they are.
+    /// Replaces each entry that `other` also has with the result of `left`, and keeps the remaining entries unchanged.
     fn reduced(self, other: &FieldSet, left: impl Fn(Entry, &Entry) -> Entry) -> FieldSet {
         if self.0.is_empty() || other.0.is_empty() {
             return self;
@@ -199,7 +199,7 @@ impl FieldSet {
         FieldSet(entries.collect())
     }
 
-    /// Shows every member's path, those of a level before those below it.
+    /// Calls `see` with the path of every member, visiting the members of a level before those below it.
     pub(super) fn visit(&self, see: &mut impl FnMut(&[&PathElement])) {
         self.visit_below(&mut Vec::new(), see);
     }
@@ -226,7 +226,7 @@ impl FieldSet {
         self.json_below(false)
     }
 
-    /// A member that has others below it is marked by a dot among them.
+    /// Converts this subtree to `fieldsV1`. If its parent field is a member itself, a `.` key marks that.
     fn json_below(&self, is_member: bool) -> Value {
         if self.is_empty() {
             return Value::Object(Map::new());
@@ -241,10 +241,11 @@ impl FieldSet {
         Value::Object(map)
     }
 
-    /// Reads `fieldsV1`.
+    /// Parses a set from `fieldsV1`.
     ///
     /// # Errors
-    /// What is wrong with a path element.
+    ///
+    /// Fails if a path element is malformed.
     pub fn from_json(value: &Value) -> Result<FieldSet, String> {
         let mut entries = Vec::new();
         for (key, inner) in value.as_object().into_iter().flatten() {
@@ -263,7 +264,7 @@ impl FieldSet {
     }
 }
 
-/// What `fieldsV1` have below an element.
+/// Returns the `fieldsV1` subtree below a path element.
 pub(super) fn below<'f>(fields: &'f Value, element: &PathElement) -> Option<&'f Value> {
     match element {
         PathElement::Field(name) => below_field(fields, name),
@@ -271,7 +272,7 @@ pub(super) fn below<'f>(fields: &'f Value, element: &PathElement) -> Option<&'f 
     }
 }
 
-/// What `fieldsV1` have below a field.
+/// Returns the `fieldsV1` subtree below the field `name`.
 pub(super) fn below_field<'f>(fields: &'f Value, name: &str) -> Option<&'f Value> {
     let fields = fields.as_object()?;
     if fields.len() > 16 {
@@ -282,7 +283,7 @@ pub(super) fn below_field<'f>(fields: &'f Value, name: &str) -> Option<&'f Value
     found.map(|(_, below)| below)
 }
 
-/// Whether an element of `fieldsV1` is a member itself, by what is below it.
+/// Returns whether an element of `fieldsV1` is itself a member of the set, given the subtree below it.
 pub(super) fn is_member(below: &Value) -> bool {
     below
         .as_object()
@@ -325,7 +326,7 @@ mod tests {
     proptest! {
         /// The tree behaves as a set of paths, and survives its JSON form.
         #[test]
-        fn is_a_set(a in paths(), b in paths()) {
+        fn field_set_behaves_as_a_set_of_paths(a in paths(), b in paths()) {
             let (x, y) = (set(&a), set(&b));
             prop_assert_eq!(members(&x), a.clone());
             prop_assert_eq!(members(&x.clone().union(y.clone())), a.union(&b).cloned().collect::<Paths>());

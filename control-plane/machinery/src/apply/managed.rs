@@ -13,22 +13,22 @@ use crate::status::{MAX_PATH_BYTES, shown};
 pub(super) const APPLY: &str = "Apply";
 pub(super) const UPDATE: &str = "Update";
 
-/// Who owns fields. Appliers keep their fields when they come with another version of the API.
+/// The identity of a field manager. An applier keeps its fields when it applies in another API version.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Manager {
     pub(super) name: String,
     pub(super) applies: bool,
-    /// Empty for appliers.
+    /// The API version in which the manager updated the object. It is empty for appliers.
     pub(super) api_version: String,
     pub(super) subresource: String,
 }
 
-/// What a manager owns.
+/// The fields that a manager owns, with the API version and time of its write.
 #[derive(Clone, Debug, Default)]
 pub(super) struct VersionedSet {
     pub(super) fields: FieldSet,
     pub(super) api_version: String,
-    /// RFC 3339 in whole seconds.
+    /// The time of the manager's write, in RFC 3339 with whole seconds.
     pub(super) time: Option<String>,
 }
 
@@ -48,7 +48,7 @@ impl Manager {
         if self.applies { APPLY } else { UPDATE }
     }
 
-    /// Whether an entry of the list is this manager's. Of appliers the version does not count.
+    /// Returns whether a `managedFields` entry belongs to this manager. For appliers the API version is ignored.
     pub(super) fn has(&self, entry: &Value) -> bool {
         text(entry, "manager") == self.name
             && text(entry, "operation") == self.operation()
@@ -56,7 +56,7 @@ impl Manager {
             && (self.applies || text(entry, "apiVersion") == self.api_version)
     }
 
-    /// As conflicts name the manager.
+    /// Formats the manager as conflict messages name it.
     pub(super) fn show(&self) -> String {
         let mut text = format!("{:?}", shown(&self.name, MAX_PATH_BYTES));
         if !self.subresource.is_empty() {
@@ -70,10 +70,11 @@ impl Manager {
     }
 }
 
-/// Reads the list.
+/// Parses a `managedFields` list.
 ///
 /// # Errors
-/// What is wrong with an entry.
+///
+/// Fails if an entry is invalid.
 pub(super) fn decode(list: Option<&Value>) -> Result<Managers, String> {
     let mut managers = Managers::new();
     for (index, entry) in list
@@ -120,7 +121,7 @@ pub(super) fn decode(list: Option<&Value>) -> Result<Managers, String> {
     Ok(managers)
 }
 
-/// Writes the list.
+/// Encodes the managers as a `managedFields` list.
 pub(super) fn encode(managers: &Managers) -> Option<Value> {
     let mut entries: Vec<Value> = managers
         .iter()
@@ -130,7 +131,7 @@ pub(super) fn encode(managers: &Managers) -> Option<Value> {
     (!entries.is_empty()).then_some(Value::Array(entries))
 }
 
-/// Writes one entry.
+/// Encodes one entry of a `managedFields` list.
 pub(super) fn entry(manager: &Manager, owned: &VersionedSet) -> Value {
     let mut entry = Map::with_capacity(7);
     let mut put = |name: &str, value: Value| drop(entry.insert(name.to_owned(), value));
@@ -148,7 +149,7 @@ pub(super) fn entry(manager: &Manager, owned: &VersionedSet) -> Value {
     Value::Object(entry)
 }
 
-/// Appliers first, older entries first.
+/// Sorts `managedFields` entries: appliers first, then by time, the oldest first.
 pub(super) fn sort(entries: &mut [Value]) {
     entries.sort_by(|a, b| {
         let updates = |entry| text(entry, "operation") != APPLY;

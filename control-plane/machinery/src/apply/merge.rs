@@ -11,10 +11,11 @@ use super::path::PathElement;
 use super::shape::{Shape, TypeRef};
 use crate::lookup::member;
 
-/// The live object with everything that the configuration states; nothing is removed.
+/// Merges the configuration into the live object. No field is removed.
 ///
 /// # Errors
-/// A list item that cannot be named, or named twice in the configuration.
+///
+/// Fails if an item of an associative list has no valid key, or the configuration has the same key twice.
 pub(super) fn merge(node: impl TypeRef, live: &Value, config: &Value) -> Result<Value, String> {
     let merged = merge_values(node, Some(live), Some(config))?;
     Ok(merged.unwrap_or_else(|| Value::Object(Map::new())))
@@ -60,12 +61,12 @@ fn merge_values(
     Ok(Some(decisive.clone()))
 }
 
-/// The items of a list; none if there is none.
+/// Returns the items of a list, or an empty slice if the value is absent or not a list.
 pub(super) fn list(value: Option<&Value>) -> &[Value] {
     value.and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
-/// The items' names in order, and the item of each name; none where several share it.
+/// An indexed associative list: the keys of its items in order, and the item for each key (`None` if several items share the key).
 type Indexed<'v> = (Vec<PathElement>, BTreeMap<PathElement, Option<&'v Value>>);
 
 fn index<'v>(
@@ -90,8 +91,8 @@ fn index<'v>(
     Ok((elements, by_element))
 }
 
-/// Merges associative lists. Items of both come in the configuration's order; those of the live object alone keep their
-/// location between them.
+/// Merges associative lists. Items present in both follow the configuration's order. Items only in the live list keep their positions
+/// between them.
 fn items(node: impl TypeRef, live: &[Value], config: &[Value]) -> Result<Vec<Value>, String> {
     let (config_order, config_items) = index(node, config, false)?;
     let (live_order, live_items) = index(node, live, true)?;

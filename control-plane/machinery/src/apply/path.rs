@@ -27,12 +27,12 @@ pub enum PathElement {
     Key(Vec<(String, Scalar)>),
     /// A member of a set.
     Value(Scalar),
-    /// An item by its index; only in stored sets of other servers.
+    /// A list item identified by its index. It occurs only in field sets that other servers stored.
     Index(i64),
 }
 
 impl Scalar {
-    /// The scalar that a value is; objects, lists and null are none.
+    /// Converts a JSON value to a scalar. Returns `None` for objects, lists and null.
     pub(super) fn new(value: &Value) -> Option<Scalar> {
         match value {
             Value::Number(number) => Some(Scalar::Number(number.clone())),
@@ -104,7 +104,7 @@ impl fmt::Display for Scalar {
 }
 
 impl fmt::Display for PathElement {
-    /// As conflicts show it: `.spec`, `[name="web"]`, `[="a"]`.
+    /// Formats the element as conflict messages show it: `.spec`, `[name="web"]`, `[="a"]`.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             PathElement::Field(name) => write!(out, ".{name}"),
@@ -167,7 +167,7 @@ impl PathElement {
     }
 }
 
-/// A path as conflicts show it: `.spec.containers[name="web"].image`; the beginning of one that is long.
+/// Formats a path as conflict messages show it: `.spec.containers[name="web"].image`. A long path is truncated.
 pub(super) fn show<E: Borrow<PathElement>>(path: &[E]) -> String {
     struct Path<'p, E>(&'p [E]);
     impl<E: Borrow<PathElement>> fmt::Display for Path<'_, E> {

@@ -1,14 +1,14 @@
-//! Which fields a resource never changes, so that nobody comes to own them through it: an object's own path leaves its
-//! status alone, its `status` leaves the rest alone.
+//! The fields that a write to a resource never changes, so that no manager comes to own them through it. A write to the object itself
+//! leaves its status alone, and a write to its `status` leaves the rest alone.
 //!
-//! These are upstream's; kinds that differ from the rule are rows here.
+//! The sets are upstream's. A table lists the kinds that differ from this rule.
 
 use std::sync::LazyLock;
 
 use super::FieldSet;
 use crate::kind::Kind;
 
-/// Group, kind, subresource, and the paths that it resets, where the rule does not say it.
+/// An exception to the default rule for reset fields: group, kind, subresource, and the fields that a write to it resets.
 type Row = (&'static str, &'static str, &'static str, FieldSet);
 
 static ROWS: LazyLock<[Row; 6]> = LazyLock::new(|| {
@@ -83,7 +83,7 @@ mod tests {
     use crate::kind::KindTable;
 
     #[test]
-    fn by_rule_and_by_row() {
+    fn reset_fields_follow_the_default_rule_and_its_exceptions() {
         let table = KindTable::builtin();
         for (group, kind, subresource, expect) in [
             ("apps", "ReplicaSet", "", r#"{"f:status":{}}"#),

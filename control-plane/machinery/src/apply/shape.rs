@@ -7,30 +7,32 @@ use serde_json::Value;
 use super::path::{PathElement, Scalar};
 use crate::schema::{DefinitionForm, Field, ListId, ListType, MapType, Schema, Type, TypeId};
 
-/// A location in an object: all that server-side apply asks of an object's type.
+/// The type at one location in an object. This is all that server-side apply needs to know about an object's type.
 pub trait TypeRef: Copy {
-    /// The structure at this location. A value of another kind than the type's does not change it.
+    /// Returns the merge structure at this location. A `value` that does not match the type does not change it.
     fn shape(self, value: &Value) -> Shape;
 
-    /// Whether a struct here has a field of that name.
+    /// Returns whether this type is a struct with a field called `name`.
     fn declares(self, name: &str) -> bool;
 
-    /// Whether entries of any name are allowed here.
+    /// Returns whether this type allows entries of any name.
     fn is_open(self) -> bool;
 
-    /// The field or entry of that name.
+    /// Returns the type of the field or map entry called `name`.
     fn entry(self, name: &str) -> Self;
 
-    /// Any item of the list here.
+    /// Returns the type of this list's items.
     fn item(self) -> Self;
 
-    /// The scalar's name in messages, if a scalar is what belongs here; the empty text for any scalar.
+    /// Returns the name of this scalar type for messages, which is empty if any scalar is allowed. Returns `None` if the type is not a
+    /// scalar.
     fn scalar(self) -> Option<&'static str>;
 
-    /// How an item of the associative list here is named.
+    /// Returns the path element that identifies an item of this associative list.
     ///
     /// # Errors
-    /// An item that has no name.
+    ///
+    /// Fails if the item has no valid key.
     fn element(self, item: &Value) -> Result<PathElement, String>;
 
     fn child(self, element: &PathElement) -> Self {
@@ -41,7 +43,7 @@ pub trait TypeRef: Copy {
     }
 }
 
-/// The structure of a location, given the value there.
+/// The merge structure (scalar, list or map) of a location in an object, given the value there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
     Scalar,
@@ -50,7 +52,7 @@ pub enum Shape {
 }
 
 impl Shape {
-    /// Where no type says it, the structure follows the value: maps by entry, lists as a whole.
+    /// Deduces the shape of an untyped value: maps merge entry by entry, and lists are atomic.
     pub fn deduce(value: &Value) -> Shape {
         match value {
             Value::Array(_) => Shape::List { atomic: true },
@@ -60,7 +62,7 @@ impl Shape {
     }
 }
 
-/// A location in an object of a built-in type, or of none.
+/// A location in an object whose type is built in or unknown.
 #[derive(Clone, Copy)]
 pub struct Node {
     schema: &'static Schema,
@@ -71,7 +73,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// An object of that type.
+    /// Returns the root location of an object of the type `id`.
     pub fn new(id: TypeId) -> Node {
         Node::of(Schema::global(), Some(Type::Struct(id)))
     }
@@ -187,10 +189,11 @@ impl TypeRef for Node {
     }
 }
 
-/// How an item of a list with keys is named. `default` takes the place of a key that it does not have.
+/// Returns the path element that identifies an item of a list with keys. `default` supplies a key that the item lacks.
 ///
 /// # Errors
-/// An item that is no map, or has none of the keys.
+///
+/// Fails if the item is not a map, or has none of the keys.
 pub fn keyed_element<'k>(
     keys: impl Iterator<Item = &'k str> + Clone,
     default: impl Fn(&str) -> Option<Value>,
@@ -225,10 +228,11 @@ pub fn keyed_element<'k>(
     Ok(PathElement::Key(found))
 }
 
-/// How an item of a set is named.
+/// Returns the path element that identifies an item of a set.
 ///
 /// # Errors
-/// An item that is no scalar.
+///
+/// Fails if the item is not a scalar.
 pub fn set_element(item: &Value) -> Result<PathElement, String> {
     match item {
         Value::Object(_) => {

@@ -1,4 +1,4 @@
-//! Stories of managers that write the same object, after the documented behaviour of server-side apply.
+//! Tests in which several managers write the same object, following the documented behaviour of server-side apply.
 
 use serde_json::json;
 
@@ -114,7 +114,7 @@ impl Scenario {
             .unwrap_or_default()
     }
 
-    /// Managers with operation, subresource and fields.
+    /// Returns one line per manager, with its operation, subresource and owned fields.
     fn owners(&self) -> Vec<String> {
         let list = self.get("/metadata/managedFields");
         let entries = list.as_array().cloned().unwrap_or_default();
@@ -133,7 +133,7 @@ impl Scenario {
 }
 
 #[test]
-fn appliers_own_what_they_state() {
+fn appliers_own_the_fields_that_they_apply() {
     let mut scenario = Scenario::new("", "v1", "ConfigMap");
     scenario
         .apply("one", json!({"data": {"a": "1", "b": "2"}}), false)
@@ -171,7 +171,7 @@ fn appliers_own_what_they_state() {
 }
 
 #[test]
-fn force_takes_fields_over() {
+fn forced_apply_takes_over_conflicting_fields() {
     let mut scenario = Scenario::new("apps", "v1", "Deployment");
     let labels = json!({"matchLabels": {"a": "b"}});
     scenario
@@ -254,7 +254,7 @@ fn lists_merge_by_their_keys() {
 }
 
 #[test]
-fn sets_atomic_fields_and_ports() {
+fn apply_tracks_sets_atomic_maps_and_ports_with_defaulted_keys() {
     let mut scenario = Scenario::new("", "v1", "Service");
     scenario
         .apply("one", json!({"metadata": {"finalizers": ["x/1"]}, "spec": {"selector": {"a": "b"}, "ports": [{"port": 80}]}}), false)
@@ -280,7 +280,7 @@ fn sets_atomic_fields_and_ports() {
 }
 
 #[test]
-fn updates_take_what_they_change() {
+fn updates_take_ownership_of_the_fields_that_they_change() {
     let mut scenario = Scenario::new("apps", "v1", "Deployment");
     scenario
         .apply(
@@ -327,7 +327,7 @@ fn updates_take_what_they_change() {
 }
 
 #[test]
-fn created_objects_are_tracked_and_may_be_reset() {
+fn create_records_managed_fields_and_a_client_can_reset_them() {
     let mut scenario = Scenario::new("", "v1", "ConfigMap");
     scenario.update("kubectl-create", "", |object| {
         object["data"] = json!({"a": "1"})
@@ -354,7 +354,7 @@ fn created_objects_are_tracked_and_may_be_reset() {
 }
 
 #[test]
-fn kubectl_moves_from_client_side_apply() {
+fn kubectl_migrates_from_client_side_to_server_side_apply() {
     let mut scenario = Scenario::new("", "v1", "ConfigMap");
     let last = scenario.object(json!({"data": {"a": "1"}})).to_string();
     scenario.update("kubectl-client-side-apply", "", |object| {
@@ -377,7 +377,7 @@ fn kubectl_moves_from_client_side_apply() {
 }
 
 #[test]
-fn what_the_server_set_outlives_the_move_from_client_side_apply() {
+fn server_set_fields_survive_migration_from_client_side_apply() {
     let mut scenario = Scenario::new("batch", "v1", "Job");
     let config =
         json!({"spec": {"template": {"spec": {"containers": [{"name": "a", "image": "x"}]}}}});
@@ -411,7 +411,7 @@ fn what_the_server_set_outlives_the_move_from_client_side_apply() {
 }
 
 #[test]
-fn old_updates_are_merged() {
+fn oldest_update_entries_of_managed_fields_are_merged() {
     let mut scenario = Scenario::new("", "v1", "ConfigMap");
     for index in 0..14 {
         scenario.update(&format!("m{index:02}"), "", |object| {
@@ -431,7 +431,7 @@ fn old_updates_are_merged() {
 }
 
 #[test]
-fn rejections_are_worded_as_upstreams() {
+fn apply_error_messages_match_upstream() {
     let mut scenario = Scenario::new("apps", "v1", "Deployment");
     for (config, expect) in [
         (

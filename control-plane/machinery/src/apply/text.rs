@@ -1,7 +1,7 @@
-//! `metadata.managedFields` after a create or an update, as JSON text.
+//! Computes `metadata.managedFields` after a create or an update, directly as JSON text.
 //!
-//! They are half of an object's values, and most writes change one entry or only its time: the rest is copied unparsed. What
-//! is rare (managers of other versions, too many managers, none) is left to `track`, which defines the result.
+//! Managed fields are half of an object's values, and most writes change one entry or only its time, so the rest is copied unparsed. Rare
+//! cases (managers of other versions, too many managers, no manager) are left to `track`, which defines the result.
 
 use std::borrow::Cow;
 
@@ -13,7 +13,8 @@ use super::track::{MAX_UPDATE_MANAGERS, changed_fields};
 use super::{FieldManager, ObjectType};
 use crate::scan;
 
-/// The list of a new object. `None` where [`update_managed_fields`](super::update_managed_fields) must decide.
+/// Returns the `managedFields` JSON of a new object, or `None` if the caller must fall back to
+/// [`update_managed_fields`](super::update_managed_fields).
 pub fn managed_fields_after_create(
     writer: &FieldManager<'_, impl ObjectType>,
     new: &Value,
@@ -27,8 +28,8 @@ pub fn managed_fields_after_create(
     )
 }
 
-/// What an update makes of the stored `list`; those in the two objects are ignored. `None` where
-/// [`update_managed_fields`](super::update_managed_fields) must decide.
+/// Returns the stored `managedFields` `list` as changed by an update, ignoring the lists in `live` and `new`. Returns `None` if the caller
+/// must fall back to [`update_managed_fields`](super::update_managed_fields).
 pub fn managed_fields_after_update<'l>(
     writer: &FieldManager<'_, impl ObjectType>,
     list: &'l [u8],
@@ -43,7 +44,7 @@ pub fn managed_fields_after_update<'l>(
     edited(writer, list, set, &changed.removed).map(Cow::Owned)
 }
 
-/// The list in which the writer alone owns the fields that it `set`, and nobody those that it `removed`.
+/// Edits the `managedFields` list so that only the writer owns the fields in `set`, and nobody owns those in `removed`.
 fn edited(
     writer: &FieldManager<'_, impl ObjectType>,
     list: &[u8],
@@ -83,19 +84,19 @@ fn edited(
     (!entries.is_empty()).then_some(out)
 }
 
-/// An entry in the request's version. Its order is that of the list.
+/// A `managedFields` entry in the request's API version. Entries sort in the order of that list.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Entry<'a> {
     updates: bool,
     time: Option<Cow<'a, str>>,
     manager: Cow<'a, str>,
     subresource: Cow<'a, str>,
-    /// `fieldsV1`.
+    /// The entry's `fieldsV1` as JSON text.
     fields: Cow<'a, [u8]>,
 }
 
 impl<'a> Entry<'a> {
-    /// `None` for one that is invalid or of another version.
+    /// Parses a `managedFields` entry. Returns `None` if it is invalid or of another API version.
     fn read(json: &'a [u8], api_version: &str) -> Option<Self> {
         let mut entry = Self::default();
         let (mut operation, mut version, mut fields_type) = (None, None, None);
@@ -172,7 +173,7 @@ mod tests {
     use super::*;
     use crate::{ObjectExt, Schema, apply, update_managed_fields};
 
-    /// With a map, an atomic map, a set and lists with keys.
+    /// Generates Services that have a map, an atomic map, a set and lists with keys.
     fn service() -> impl Strategy<Value = Value> {
         let words = || btree_map("[a.\"]", "[xy]", 0..3);
         let parts = (
@@ -204,7 +205,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_text_is_that_of_the_parsed_list(writes in vec(("[a\"]", 0..5, 0..3, service()), 2..8)) {
+        fn managed_fields_edited_as_text_equal_those_computed_from_parsed_values(writes in vec(("[a\"]", 0..5, 0..3, service()), 2..8)) {
             let object_type = Schema::global().kind("", "v1", "Service").expect("a known kind");
             let mut live: Option<Value> = None;
             for (manager, how, second, mut new) in writes {

@@ -1,6 +1,7 @@
-//! Who owns which fields after a create, an update or a patch.
+//! Tracks which manager owns which fields after a create, an update or a patch.
 //!
-//! Most writes change what their manager owns already. Those renew the time of its entry and read no other.
+//! Most writes change only fields that their manager already owns. Such a write renews the time of its manager's entry and reads no other
+//! entry.
 
 use std::sync::LazyLock;
 
@@ -16,7 +17,7 @@ use super::{ApplyError, FieldManager, ObjectType, put_list, take_managed_fields}
 use crate::lookup::same;
 use crate::meta::ObjectExt;
 
-/// Entries of updates that an object keeps; older ones are merged into one.
+/// The maximum number of `Update` entries in an object's `managedFields`. Older entries are merged into one.
 pub(super) const MAX_UPDATE_MANAGERS: usize = 10;
 /// The manager of merged old entries.
 const OLD_ENTRIES_MANAGER: &str = "ancient-changes";
@@ -39,10 +40,10 @@ static STRIPPED_FIELDS: LazyLock<FieldSet> = LazyLock::new(|| {
     ])
 });
 
-/// Records the fields that a create, update or patch changed: returns `new` with its `managedFields`.
+/// Records the fields that a create, update or patch changed, and returns `new` with its `managedFields`.
 ///
-/// `live` is the stored object in the request's version, `None` for a create. Objects whose ownership is not tracked stay
-/// so. The request's own `managedFields` count where they are valid, so that clients can edit or reset them.
+/// `live` is the stored object in the request's version, or `None` for a create. An object whose ownership is not tracked stays untracked.
+/// The request's own `managedFields` are used if they are valid, so that clients can edit or reset them.
 pub fn update_managed_fields<T: ObjectType>(
     writer: &FieldManager<'_, T>,
     live: Option<&Value>,
@@ -82,7 +83,7 @@ fn after_create(
     (!owned.fields.is_empty()).then(|| Value::Array(vec![managed::entry(&manager, &owned)]))
 }
 
-/// What a write changed of the fields that it can own.
+/// Returns the changes that a write made to the fields that it can own.
 pub(super) fn changed_fields(
     writer: &FieldManager<'_, impl ObjectType>,
     old: &Value,
@@ -136,7 +137,7 @@ fn after_update(
     Some(list)
 }
 
-/// The list after an update. An update is not rejected for its ownership: where a conversion fails, the fields of all
+/// Returns the `managedFields` list after an update. Ownership tracking never rejects an update: if a conversion fails, the fields of all
 /// managers are compared by their names in the request's version.
 fn updated<T: ObjectType>(
     writer: &FieldManager<'_, T>,
@@ -162,7 +163,7 @@ fn updated<T: ObjectType>(
     encoded(after)
 }
 
-/// What the write does to the fields of an entry of the list.
+/// Classifies how a write affects the fields owned by one `managedFields` entry.
 fn touch(
     writer: &FieldManager<'_, impl ObjectType>,
     old: &Value,
@@ -180,7 +181,7 @@ fn touch(
     change.touch()
 }
 
-/// The owners that the request itself states, where it may and they are valid.
+/// Returns the managers from the request's own `managedFields`, if the request may set them and they are valid.
 fn from_request(
     writer: &FieldManager<'_, impl ObjectType>,
     theirs: Option<&Value>,
@@ -222,7 +223,7 @@ pub(super) fn tracked(
     Ok(managers)
 }
 
-/// Takes away what nobody owns.
+/// Removes from the manager's set the fields that nobody may own.
 pub(super) fn strip(managers: &mut Managers, manager: &Manager) {
     let Some(owned) = managers.get_mut(manager) else {
         return;
@@ -233,7 +234,7 @@ pub(super) fn strip(managers: &mut Managers, manager: &Manager) {
     }
 }
 
-/// Merges the oldest updates, by version, until few enough are left.
+/// Merges the oldest `Update` entries, per API version, until their number is within the limit.
 fn capped(mut managers: Managers) -> Managers {
     let mut updates: Vec<Manager> = managers
         .keys()
@@ -299,7 +300,7 @@ mod tests {
     }
 
     proptest! {
-            /// What is seen at a glance is what all fields of all managers say.
+            /// The fast path gives the same result as comparing all fields of all managers.
             #[test]
             fn the_fast_path_agrees_with_the_full_comparison(
                 writes in proptest::collection::vec(("[ab]", service()), 2..6),

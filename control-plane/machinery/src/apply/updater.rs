@@ -1,7 +1,7 @@
-//! Ownership: what an update or an apply does to the fields of every manager.
+//! Computes how an update or an apply changes the fields of every manager.
 //!
-//! A manager that changes a field takes it from the others. An applier that wants to, without force, meets a conflict; and
-//! what it applied last time and no longer does is removed if nobody else owns it.
+//! A manager that changes a field takes it from the other managers. An applier that tries this without force gets a conflict. Fields that
+//! it applied last time and now omits are removed if nobody else owns them.
 //!
 //! Upstream: `vendor/sigs.k8s.io/structured-merge-diff/v6/merge/update.go`.
 
@@ -20,10 +20,10 @@ use super::versions::OtherVersion;
 use super::walk::fields_of;
 use super::{ApplyError, Conflict, FieldManager, ObjectType};
 
-/// Bytes of conflicts that are reported of one apply; the rest is counted.
+/// The maximum size of the conflicts reported for one apply. Further conflicts are only counted.
 const MAX_CONFLICT_BYTES: usize = 256 * 1024;
 
-/// What a manager may take from others without a conflict.
+/// The fields that a manager may take from other managers without a conflict.
 #[derive(Clone, Copy)]
 pub(super) enum ConflictPolicy<'a> {
     All,
@@ -33,7 +33,7 @@ pub(super) enum ConflictPolicy<'a> {
 /// Works out the ownership after one write.
 pub(super) struct Updater<'w, 'a, T>(pub(super) &'w FieldManager<'a, T>);
 
-/// A version in which fields are named.
+/// An API version in which a manager's field paths are expressed.
 #[derive(Clone, Copy)]
 struct Version<'v, P> {
     api_version: &'v str,
@@ -46,7 +46,7 @@ impl<P: TypeRef> Version<'_, P> {
         fields_of(self.root, object).with_named_fields(self.root)
     }
 
-    /// `pruned` with the fields of `merged` that are `owned`.
+    /// Returns `pruned` with the `owned` fields of `merged` restored.
     fn put_back(self, merged: &Value, pruned: &Value, owned: &FieldSet) -> Value {
         let kept = self
             .fields(pruned)
@@ -77,7 +77,7 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
         Ok(managers)
     }
 
-    /// Merges `config` into `live` for `manager`; the new object and the owners.
+    /// Merges `config` into `live` for `manager`, and returns the new object and its managers.
     pub(super) fn apply(
         &self,
         live: &Value,
@@ -154,7 +154,7 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
         }
     }
 
-    /// What changed, in the terms of one version.
+    /// Returns the fields that differ between `live` and `new`, named as in `version`.
     fn compare(
         &self,
         live: &Value,
@@ -172,7 +172,7 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
         Ok(comparison.without(self.0.reset))
     }
 
-    /// Takes the fields that changed away from everyone but `manager`, as far as it may.
+    /// Removes the changed fields from all managers other than `manager`, as far as `may_take` allows.
     fn take(
         &self,
         live: &Value,
@@ -213,8 +213,8 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
         Ok(requested)
     }
 
-    /// The object without what the manager applied `last` time, does not apply now, and nobody else owns. `None` if that is
-    /// nothing.
+    /// Returns the object without the fields that the manager applied `last` time, no longer applies, and nobody else owns. Returns `None`
+    /// if there are no such fields.
     fn prune(
         &self,
         merged: &Value,
@@ -273,7 +273,7 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
     }
 }
 
-/// The fields that others own, as far as they are reported.
+/// The conflicts of an apply: changed fields that other managers own, up to the reporting limit.
 #[derive(Default)]
 struct Conflicts {
     from_request: Vec<Conflict>,

@@ -8,22 +8,23 @@ use serde_json::Value;
 /// How a version relates to that of the request.
 #[derive(Clone, Copy, Debug)]
 pub enum OtherVersion<T> {
-    /// Objects have the same fields in both.
+    /// Objects have the same fields in this version as in the request's.
     Same,
-    /// Objects are converted, and have this type then.
+    /// Objects must be converted to this version, in which they have the given type.
     Converted(T),
-    /// The kind no longer has it: its managers own nothing.
+    /// The kind no longer has this version, so its managers own nothing.
     Removed,
 }
 
 /// The versions of a kind.
 pub trait Versions<T> {
-    /// A version other than the request's.
+    /// Looks up how an API version other than the request's relates to it.
     fn find(&self, api_version: &str) -> OtherVersion<T>;
 
-    /// An object, which may lack any field, in another version.
+    /// Converts an object, which may lack any field, from one API version to another.
     ///
     /// # Errors
-    /// The cause.
+    ///
+    /// Returns the reason why the conversion failed.
     fn convert(&self, object: &Value, from: &str, to: &str) -> Result<Value, String>;
 }

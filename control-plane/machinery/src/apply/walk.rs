@@ -46,10 +46,10 @@ fn collect(node: impl TypeRef, value: &Value) -> Entry {
     }
 }
 
-/// Errors that are reported of one object.
+/// The maximum number of errors reported for one object.
 const MAX_ERRORS: usize = 100;
 
-/// What does not fit the schema, each with its path: `.spec.foo: field not declared in schema`.
+/// Validates a value against its schema. Each error has its path: `.spec.foo: field not declared in schema`.
 pub(super) fn validate(node: impl TypeRef, value: &Value) -> Result<(), String> {
     let mut errors = Vec::new();
     check(node, value, &mut Vec::new(), &mut errors);
@@ -128,7 +128,7 @@ fn check(node: impl TypeRef, value: &Value, path: &mut Vec<PathElement>, errors:
     }
 }
 
-/// Lists and maps in a value that cannot be merged with others, by their paths.
+/// Returns the paths of the atomic lists and maps in a value, which cannot be merged.
 pub(super) fn atomic_paths(node: impl TypeRef, value: &Value) -> Vec<String> {
     let mut found = Vec::new();
     find_atomic(node, value, &mut Vec::new(), &mut found);

@@ -1,4 +1,4 @@
-//! Who may do what: role bindings and signing requests. Roles themselves show name and creation time.
+//! Table columns of role bindings and certificate signing requests. Roles themselves show name and creation time.
 
 use serde_json::Value;
 
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bindings_and_requests() {
+    fn role_bindings_and_signing_requests_show_their_columns() {
         check(
             &BINDING,
             json!({"metadata": {}, "roleRef": {"kind": "Role", "name": "r"}, "subjects": [

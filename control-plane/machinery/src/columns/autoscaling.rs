@@ -1,4 +1,4 @@
-//! Horizontal pod autoscalers (stored as v2) and `Scale`.
+//! Table columns of HorizontalPodAutoscalers (stored as v2) and `Scale`.
 
 use serde_json::Value;
 
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn targets_are_measured_against() {
+    fn autoscaler_row_shows_current_metrics_against_their_targets() {
         let utilization = |percent: i32| json!({"averageUtilization": percent});
         let resource = |name: &str| json!({"type": "Resource", "resource": {"name": name, "target": utilization(50)}});
         check(

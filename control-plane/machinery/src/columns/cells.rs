@@ -1,4 +1,4 @@
-//! Cells that many kinds share: ages, names of containers, labels, selectors, and what stands for nothing.
+//! Table cells that many kinds share: ages, container names, labels, selectors, and placeholders for missing values.
 
 use serde_json::{Map, Value};
 
@@ -74,7 +74,7 @@ pub(super) fn flag(object: &Value, path: &[&str]) -> Value {
     object.flag(path).into()
 }
 
-/// `READY/DESIRED` and the like.
+/// Formats a cell as `part/whole`, such as `READY/DESIRED`.
 pub(super) fn ratio(part: i64, whole: i64) -> Value {
     format!("{part}/{whole}").into()
 }
@@ -97,7 +97,7 @@ pub(super) fn containers(object: &Value, template: &[&str]) -> [Value; 2] {
     [join("name"), join("image")]
 }
 
-/// A map of labels, sorted.
+/// Formats a map of labels as a cell, sorted by key.
 pub(super) fn labels(labels: Option<&Map<String, Value>>) -> Value {
     let mut pairs: Vec<String> = labels
         .into_iter()
@@ -122,7 +122,7 @@ pub(super) fn selector(object: &Value, path: &[&str]) -> Value {
     }
 }
 
-/// The condition of a type.
+/// Returns the object's status condition of the given type.
 pub(super) fn condition<'o>(object: &'o Value, condition_type: &str) -> Option<&'o Value> {
     object
         .list(&["status", "conditions"])
@@ -134,7 +134,7 @@ pub(super) fn condition_is_true(object: &Value, condition_type: &str) -> bool {
     condition(object, condition_type).is_some_and(|c| c.text(&["status"]) == "True")
 }
 
-/// At most three items, and how many more there are.
+/// Formats the first three items and the number of remaining ones, or `when_empty` if there are no items.
 pub(super) fn first_three(items: &[String], when_empty: &str) -> String {
     const SHOWN: usize = 3;
     match items.len() {

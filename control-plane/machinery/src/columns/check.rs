@@ -1,15 +1,15 @@
-//! The one check of the columns' tests: an object, an instant, the cells as text.
+//! The shared assertion of the column tests: it renders an object's cells at a fixed time and compares them as text.
 
 use expect_test::Expect;
 use serde_json::Value;
 
 use super::ColumnSet;
 
-/// The instant at which tests look: ten minutes after `CREATED`.
+/// The current time in the column tests: ten minutes after `CREATED`.
 pub(super) const NOW: &str = "2026-01-01T00:10:00Z";
 pub(super) const CREATED: &str = "2026-01-01T00:00:00Z";
 
-/// Compares cells, joined by ` | `.
+/// Asserts that the object's cells, joined by ` | `, are as expected.
 pub(super) fn check(columns: &ColumnSet, mut object: Value, expected: Expect) {
     object["metadata"]["creationTimestamp"] = CREATED.into();
     if object["metadata"].get("name").is_none() {

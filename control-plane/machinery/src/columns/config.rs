@@ -1,4 +1,4 @@
-//! Namespaces, configuration, accounts and events.
+//! Table columns of namespaces, ConfigMaps, Secrets, service accounts and events.
 
 use serde_json::{Map, Value};
 
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_old_and_new() {
+    fn event_rows_use_both_the_old_and_the_new_event_fields() {
         check(
             &EVENT,
             json!({"metadata": {}, "type": "Normal", "reason": "Pulled", "message": "done\n", "count": 3,
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_counted() {
+    fn config_map_row_counts_data_and_binary_data_keys() {
         check(
             &CONFIG_MAP,
             json!({"metadata": {}, "data": {"a": "1"}, "binaryData": {"b": "", "c": ""}}),

@@ -1,4 +1,4 @@
-//! What nodes and pods use, with the columns of metrics-server.
+//! Table columns of node and pod metrics, as metrics-server shows them.
 
 use serde_json::Value;
 
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_uses_what_its_containers_use() {
+    fn pod_metrics_row_sums_the_usage_of_its_containers() {
         let container =
             |cpu: &str, memory: &str| json!({"name": "c", "usage": {"cpu": cpu, "memory": memory}});
         let pod = json!({"metadata": {}, "window": "15.2s",

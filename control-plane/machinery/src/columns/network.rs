@@ -1,4 +1,4 @@
-//! How pods are reached: services, endpoints, ingresses, policies, addresses.
+//! Table columns of the networking kinds: Services, Endpoints, Ingresses, network policies and IP addresses.
 
 pub(super) mod endpoints;
 pub(super) mod ingress;
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_name_their_parent() {
+    fn ip_address_row_shows_its_parent_reference() {
         check(
             &IP_ADDRESS,
             json!({"metadata": {}, "spec": {"parentRef": {"resource": "services", "namespace": "d", "name": "web"}}}),

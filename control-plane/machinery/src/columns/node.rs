@@ -1,4 +1,4 @@
-//! Nodes and what belongs to them.
+//! Table columns of nodes and related kinds.
 
 use serde_json::Value;
 

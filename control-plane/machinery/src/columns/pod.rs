@@ -1,4 +1,4 @@
-//! Pods: a status that sums up phase, conditions and every container.
+//! Table columns of pods, whose status cell summarizes the phase, the conditions and every container.
 
 use serde_json::{Value, json};
 
@@ -58,7 +58,7 @@ fn row_conditions(pod: &Value) -> Vec<Value> {
     vec![json!({"type": "Completed", "status": "True", "reason": reason, "message": message})]
 }
 
-/// What is summed up over a pod's containers.
+/// The totals over a pod's containers that its table row shows.
 #[derive(Default)]
 struct Summary<'p> {
     reason: String,
@@ -140,7 +140,8 @@ fn summarize(pod: &Value) -> Summary<'_> {
     summarize_main(pod, summary)
 }
 
-/// Walks the init containers up to the first that has not done its part; whether there is one.
+/// Summarizes the init containers up to the first that has neither completed nor started as a sidecar. Returns whether there is such a
+/// container.
 fn summarize_init<'p>(pod: &'p Value, init: &mut Summary<'p>, sidecars: &mut Summary<'p>) -> bool {
     let specs = pod.list(&["spec", "initContainers"]);
     for (i, status) in pod
@@ -252,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn running_with_restarts() {
+    fn running_pod_row_shows_its_restarts() {
         check(
             &POD,
             json!({
@@ -296,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn sidecars_count_as_containers() {
+    fn pod_row_counts_sidecars_as_containers() {
         check(
             &POD,
             json!({
@@ -310,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn ended_and_deleted() {
+    fn finished_and_deleted_pod_rows_show_their_status() {
         let status = json!({"phase": "Succeeded", "containerStatuses": [
             {"name": "a", "state": {"terminated": {"exitCode": 0, "reason": "Completed"}}}]});
         let pod =

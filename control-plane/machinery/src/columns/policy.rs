@@ -1,4 +1,4 @@
-//! Limits on what may happen: disruption budgets, quotas, priorities.
+//! Table columns of disruption budgets, resource quotas and priority classes.
 
 use serde_json::Value;
 
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quotas_show_use() {
+    fn resource_quota_row_shows_usage() {
         check(
             &RESOURCE_QUOTA,
             json!({"metadata": {}, "status": {"hard": {"pods": "4", "limits.cpu": "2", "cpu": "1"}, "used": {"pods": "1"}}}),

@@ -1,4 +1,4 @@
-//! Devices: classes, claims and slices.
+//! Table columns of the dynamic resource allocation kinds: device classes, resource claims and resource slices.
 
 use serde_json::Value;
 
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn claims_show_their_state() {
+    fn resource_claim_row_shows_its_state() {
         check(
             &RESOURCE_CLAIM,
             json!({"metadata": {}}),

@@ -1,4 +1,4 @@
-//! What shapes the API server: webhooks, admission policies, API services, flow control.
+//! Table columns of the kinds that configure the API server: webhooks, admission policies, API services and flow control.
 
 use serde_json::Value;
 
@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn api_services_and_levels() {
+    fn api_service_and_priority_level_rows_show_the_expected_cells() {
         check(
             &API_SERVICE,
             json!({"metadata": {}}),

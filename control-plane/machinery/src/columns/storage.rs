@@ -1,4 +1,4 @@
-//! Volumes, claims, classes and drivers.
+//! Table columns of volumes, claims, storage classes and CSI drivers.
 
 use serde_json::Value;
 
@@ -282,7 +282,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn volumes_and_claims() {
+    fn volume_and_claim_rows_show_the_expected_cells() {
         check(
             &PERSISTENT_VOLUME,
             json!({"metadata": {}, "spec": {"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteMany", "ReadWriteOnce"],

@@ -1,4 +1,4 @@
-//! What makes pods: replica sets, deployments, stateful sets, daemon sets, jobs.
+//! Table columns of the workload kinds: ReplicaSets, Deployments, StatefulSets, DaemonSets and Jobs.
 
 use serde_json::Value;
 
@@ -271,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sets_of_replicas() {
+    fn workload_rows_show_replica_counts() {
         let object = json!({"metadata": {}, "spec": {"replicas": 3, "selector": {"matchLabels": {"app": "web"}},
             "template": {"spec": {"containers": [{"name": "a", "image": "i:1"}, {"name": "b", "image": "j"}]}}},
             "status": {"replicas": 3, "readyReplicas": 2, "updatedReplicas": 1}});
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn revisions_name_their_controller() {
+    fn controller_revision_row_names_its_controller() {
         let owner =
             json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "name": "d", "controller": true});
         check(

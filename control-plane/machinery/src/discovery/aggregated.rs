@@ -10,12 +10,12 @@ pub const AGGREGATED_V2: &str = "apidiscovery.k8s.io/v2";
 /// `apiVersion` of the same document for older clients.
 pub const AGGREGATED_V2BETA1: &str = "apidiscovery.k8s.io/v2beta1";
 
-/// The aggregated document at `/api`. `api_version` is one of the two constants.
+/// Builds the aggregated discovery document at `/api`. `api_version` is `AGGREGATED_V2` or `AGGREGATED_V2BETA1`.
 pub fn aggregated_api(table: &KindTable, api_version: &'static str) -> ApiGroupDiscoveryList {
     list(table, api_version, &[""])
 }
 
-/// The aggregated document at `/apis`. `api_version` is one of the two constants.
+/// Builds the aggregated discovery document at `/apis`. `api_version` is `AGGREGATED_V2` or `AGGREGATED_V2BETA1`.
 pub fn aggregated_apis(table: &KindTable, api_version: &'static str) -> ApiGroupDiscoveryList {
     let groups: Vec<&str> = table
         .groups()
@@ -92,7 +92,7 @@ fn resource(kind: &Kind) -> ResourceDiscovery {
     }
 }
 
-/// `APIGroupDiscoveryList`.
+/// The `APIGroupDiscoveryList` document of aggregated discovery.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ApiGroupDiscoveryList {

@@ -11,7 +11,7 @@ fn golden(file: &str) -> Option<Value> {
     Some(serde_json::from_slice(&text).expect("golden files are JSON"))
 }
 
-/// What an API server of upstream serves alone, without metrics-server.
+/// Returns the kinds that an upstream API server serves by itself, without metrics-server.
 fn builtin() -> KindTable {
     let mut table = KindTable::builtin();
     for kind in ["NodeMetrics", "PodMetrics"] {
@@ -25,7 +25,7 @@ fn is_stable(version: &str) -> bool {
 }
 
 #[test]
-fn resource_lists_equal_upstreams() {
+fn discovery_resource_lists_match_upstream() {
     let table = builtin();
     for group in table.groups() {
         for version in table.versions(group) {
@@ -52,7 +52,7 @@ fn resource_lists_equal_upstreams() {
 }
 
 #[test]
-fn group_list_equals_upstreams_stable_part() {
+fn discovery_group_list_matches_the_stable_groups_of_upstream() {
     let Some(mut expected) = golden("apis.json") else {
         return;
     };
@@ -69,7 +69,7 @@ fn group_list_equals_upstreams_stable_part() {
 }
 
 #[test]
-fn aggregated_equals_upstreams_stable_part() {
+fn aggregated_discovery_matches_the_stable_groups_of_upstream() {
     let Some(mut expected) = golden("aggregated_v2.json") else {
         return;
     };
@@ -95,7 +95,7 @@ fn aggregated_equals_upstreams_stable_part() {
 }
 
 #[test]
-fn single_group_equals_upstreams() {
+fn discovery_of_a_single_group_matches_upstream() {
     let Some(expected) = golden("apis__autoscaling.json") else {
         return;
     };

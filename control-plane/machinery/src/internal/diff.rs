@@ -1,6 +1,6 @@
-//! Unified diffs of texts, matched as Python's `difflib` does it and upstream with it: longest common run first.
+//! Unified diffs of texts. Lines are matched as in Python's `difflib`, which upstream follows: the longest common run first.
 //!
-//! Other algorithms give other lines, and users see them in messages. Knows nothing but text.
+//! Other algorithms would produce different lines, and users see them in error messages. This module knows only text.
 
 use std::collections::HashMap;
 use std::fmt::Write;
@@ -8,9 +8,10 @@ use std::ops::Range;
 
 /// Lines shown before and after a change.
 const CONTEXT: usize = 3;
-/// From so many lines on, those that come up often are no positions to start a match from.
+/// The number of lines from which frequent lines are no longer used to start a match.
 const POPULAR_FROM: usize = 200;
-/// Lines and pairs of equal lines that are looked at; what is left then counts as different. Ordinary objects have thousands.
+/// The maximum number of lines and pairs of equal lines that are examined. The rest then counts as different. Ordinary objects need
+/// thousands.
 const PAIRS_LIMIT: usize = 4_000_000;
 
 /// Equal lines: `size` of them from `a` in the old text and from `b` in the new one.
@@ -35,7 +36,7 @@ pub(super) fn unified(old: &str, new: &str) -> String {
 struct Matcher<'t> {
     a: &'t [&'t str],
     b: &'t [&'t str],
-    /// Where a line stands in `b`, in order.
+    /// The positions of each line in the new text `b`, in ascending order.
     places: HashMap<&'t str, Vec<usize>>,
     pairs: usize,
 }
@@ -57,7 +58,7 @@ impl<'t> Matcher<'t> {
         }
     }
 
-    /// All runs in order: the longest is looked for first, then those on both sides of it.
+    /// Returns all runs of equal lines in order. The longest is found first, then those on both sides of it.
     fn runs(mut self) -> Vec<Run> {
         let mut found = Vec::new();
         let mut open = vec![(0..self.a.len(), 0..self.b.len())];
@@ -82,7 +83,7 @@ impl<'t> Matcher<'t> {
         found
     }
 
-    /// The longest run within two ranges; of equally long ones the first.
+    /// Returns the longest run of equal lines within two ranges, or the first if several are equally long.
     fn longest(&mut self, a: &Range<usize>, b: &Range<usize>) -> Run {
         let mut best = Run {
             a: a.start,
@@ -112,7 +113,7 @@ impl<'t> Matcher<'t> {
         self.extended(best, a, b)
     }
 
-    /// A run with the equal lines at its ends that no match starts from.
+    /// Extends a run at both ends over equal lines, including those too frequent to start a match.
     fn extended(&self, mut run: Run, a: &Range<usize>, b: &Range<usize>) -> Run {
         while run.a > a.start && run.b > b.start && self.a[run.a - 1] == self.b[run.b - 1] {
             (run.a, run.b, run.size) = (run.a - 1, run.b - 1, run.size + 1);
@@ -134,7 +135,7 @@ struct Change {
     b: Range<usize>,
 }
 
-/// What is between the runs, and at the ends.
+/// Returns the changes between the runs of equal lines, and before the first and after the last.
 fn changes(runs: &[Run], a_end: usize, b_end: usize) -> Vec<Change> {
     let (mut a, mut b) = (0, 0);
     let end = Run {
@@ -155,7 +156,7 @@ fn changes(runs: &[Run], a_end: usize, b_end: usize) -> Vec<Change> {
     changes
 }
 
-/// Changes whose surroundings touch are shown together.
+/// Groups changes whose context lines touch into hunks.
 fn hunks(changes: &[Change]) -> impl Iterator<Item = &[Change]> {
     changes.chunk_by(|one, next| next.a.start - one.a.end <= 2 * CONTEXT)
 }
@@ -188,7 +189,7 @@ fn lines(out: &mut String, sign: char, lines: &[&str]) {
     }
 }
 
-/// First line and number of lines; of none, the line before.
+/// Formats a range for a hunk header as first line and line count. An empty range names the line before it.
 fn hunk_range(range: &Range<usize>) -> String {
     match range.len() {
         1 => (range.start + 1).to_string(),
@@ -212,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn shows_what_difflib_shows() {
+    fn unified_diff_matches_python_difflib() {
         check("a b c", "a b c", "");
         check("a b c", "a x c", "@@ -1,3 +1,3 @@\n a\n-b\n+x\n c\n");
         check("a", "b", "@@ -1 +1 @@\n-a\n+b\n");
@@ -227,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_made_to_be_slow_come_to_an_end() {
+    fn diff_of_pathological_texts_terminates() {
         let text = |step: usize| -> String {
             (0..100_000)
                 .map(|i| format!("{}\n", i * step % 149))

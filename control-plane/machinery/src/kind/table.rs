@@ -34,18 +34,18 @@ const GROUP_ORDER: [&str; 23] = [
     "storagemigration.k8s.io",
 ];
 
-/// Comes after all others, as the API of metrics-server does.
+/// The group that discovery lists after all others, as it does for metrics-server's API upstream.
 const LAST_GROUP: &str = "metrics.k8s.io";
 
 /// Every kind that is served.
 #[derive(Debug, Clone, Default)]
 pub struct KindTable {
     rows: Vec<Arc<Kind>>,
-    /// The same, in the same order.
+    /// The kinds indexed by API group, in the order in which they were added.
     groups: HashMap<String, Vec<Arc<Kind>>>,
 }
 
-/// A row could not be added: its group already has this kind or plural name.
+/// The error for a kind that cannot be added because its group already has that kind or plural name.
 #[derive(Debug, thiserror::Error)]
 #[error("group {group:?} already has a kind {kind:?} or a resource {plural:?}")]
 pub struct KindConflict {
@@ -126,10 +126,12 @@ impl KindTable {
         kinds
     }
 
-    /// Adds a row: a kind, or further versions of one that differ from those that are there.
+    /// Adds a kind, or further versions of an existing kind.
     ///
     /// # Errors
-    /// When the group already has the kind or the plural name otherwise; remove that first to replace it.
+    ///
+    /// Fails if the group already has one of these versions of the kind, or pairs its kind or plural name differently. Remove that kind
+    /// first to replace it.
     pub fn insert(&mut self, kind: impl Into<Arc<Kind>>) -> Result<Arc<Kind>, KindConflict> {
         let kind = kind.into();
         let rows = self.groups.entry(kind.group.to_string()).or_default();
@@ -150,7 +152,7 @@ impl KindTable {
         Ok(kind)
     }
 
-    /// Takes a kind out; a group without kinds is gone too.
+    /// Removes a kind. A group left without kinds is no longer served.
     pub fn remove(&mut self, group: &str, kind: &str) -> Option<Arc<Kind>> {
         let rows = self.groups.get_mut(group)?;
         let removed = rows.iter().find(|row| row.kind == kind)?.clone();
@@ -220,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_come_and_go() {
+    fn kinds_can_be_inserted_and_removed() {
         let mut table = KindTable::builtin();
         let pod = table.kind("", "Pod").expect("Pod").as_ref().clone();
         assert!(

@@ -54,11 +54,11 @@ impl fmt::Display for Verb {
 pub struct Verbs(u8);
 
 impl Verbs {
-    /// Everything that a stored resource offers.
+    /// All verbs, as a stored resource offers them.
     pub const ALL: Verbs = Verbs(0xff);
-    /// What kinds offer that are only asked, such as reviews.
+    /// Only `create`: the verbs of kinds that are not stored, such as reviews.
     pub const CREATE: Verbs = Verbs::of(&[Verb::Create]);
-    /// What `status` and `scale` offer.
+    /// The verbs of the `status` and `scale` subresources.
     pub const GET_PATCH_UPDATE: Verbs = Verbs::of(&[Verb::Get, Verb::Patch, Verb::Update]);
 
     /// The set of `verbs`.

@@ -1,4 +1,4 @@
-//! The core group (`/api/v1`) and the second name of its events.
+//! The kinds of the core group (`/api/v1`), and `events.k8s.io`, which serves the same events.
 
 use super::row::{cluster, namespaced};
 use crate::kind::{Kind, Verb, Verbs};

@@ -1,4 +1,5 @@
-//! What nodes and pods use (`metrics.k8s.io`): served from the node agents' metrics, never stored.
+//! The kinds of `metrics.k8s.io`, which report the resource usage of nodes and pods. They are served from the node agents' metrics and
+//! never stored.
 
 use super::row::{cluster, namespaced};
 use crate::kind::{Kind, Verb, Verbs};

@@ -1,4 +1,4 @@
-//! Kinds that are questions: who am I, what may I do. They are computed and never stored.
+//! The review kinds, which ask who a user is and what a user may do. They are computed and never stored.
 
 use super::row::review;
 use crate::kind::Kind;

@@ -1,4 +1,4 @@
-//! The words in which a row of the table is written: a kind with the usual traits, and what makes it different.
+//! Builders for the built-in kinds: constructors with the usual defaults, and methods that override them.
 
 use std::borrow::Cow;
 
@@ -11,12 +11,12 @@ pub(super) fn namespaced(group: &'static str, kind: &'static str, plural: &'stat
     row(group, kind, plural, true)
 }
 
-/// A cluster-scoped kind, else as `namespaced`.
+/// Creates a cluster-scoped kind with the same defaults as `namespaced`.
 pub(super) fn cluster(group: &'static str, kind: &'static str, plural: &'static str) -> Kind {
     row(group, kind, plural, false)
 }
 
-/// A kind that is asked and not stored: it can only be created.
+/// Creates a review kind, which is not stored and supports only `create`.
 pub(super) fn review(group: &'static str, kind: &'static str, plural: &'static str) -> Kind {
     cluster(group, kind, plural).not_stored(Verbs::CREATE)
 }
@@ -56,7 +56,7 @@ impl Kind {
         self
     }
 
-    /// Part of `kubectl get all`.
+    /// Adds the kind to the category `all`, which `kubectl get all` lists.
     pub(super) fn in_all(self) -> Kind {
         self.category("all")
     }
@@ -66,7 +66,7 @@ impl Kind {
         self
     }
 
-    /// Stored below `/registry/PREFIX` instead of the plural name.
+    /// Stores the kind below `/registry/PREFIX` instead of below its plural name.
     pub(super) fn stored_at(mut self, prefix: &str) -> Kind {
         self.storage_prefix = Some(format!("{STORAGE_ROOT}/{prefix}").into());
         self
@@ -83,14 +83,14 @@ impl Kind {
         self
     }
 
-    /// Served and stored in other versions than v1; the first served one is preferred.
+    /// Sets the served versions and the storage version, in place of v1. The first served version is preferred.
     pub(super) fn versions(mut self, served: &[&'static str], storage: &'static str) -> Kind {
         self.versions = served.iter().map(|v| Cow::Borrowed(*v)).collect();
         self.storage_version = storage.into();
         self
     }
 
-    /// A subresource whose body is of the parent's group and version.
+    /// Adds a subresource whose body is of the parent's group and version.
     pub(super) fn sub(mut self, name: &'static str, kind: &'static str, verbs: Verbs) -> Kind {
         self.subresources.push(Subresource {
             name: name.into(),
@@ -102,7 +102,7 @@ impl Kind {
         self
     }
 
-    /// A subresource whose body is of another group.
+    /// Adds a subresource whose body is of another group.
     pub(super) fn sub_of(
         mut self,
         name: &'static str,
@@ -119,7 +119,7 @@ impl Kind {
         self
     }
 
-    /// A subresource that shows the parent's own kind.
+    /// Adds a subresource whose body is of the parent's own kind.
     pub(super) fn own_sub(mut self, name: &'static str, verbs: Verbs) -> Kind {
         let kind = self.kind.clone();
         self.subresources.push(Subresource {
@@ -144,17 +144,17 @@ impl Kind {
         )
     }
 
-    /// A field selector whose label is its path.
+    /// Adds a selectable field whose label is also its path.
     pub(super) fn field(self, label: &'static str) -> Kind {
         self.field_or(label, "")
     }
 
-    /// A field selector with the value that an unset field has.
+    /// Adds a selectable field that has the value `absent` when it is unset.
     pub(super) fn field_or(self, label: &'static str, absent: &'static str) -> Kind {
         self.field_at(label, &[label], absent)
     }
 
-    /// A field selector whose label differs from its path in the stored form.
+    /// Adds a selectable field whose label differs from its path in the stored form.
     pub(super) fn field_at(
         mut self,
         label: &'static str,
@@ -170,7 +170,8 @@ impl Kind {
         self
     }
 
-    /// Upstream's storage hash names an earlier version than the one stored here.
+    /// Sets the version for discovery's storage version hash, for a kind whose hash upstream names an earlier version than the one stored
+    /// here.
     pub(super) fn hashed_as(mut self, version: &'static str) -> Kind {
         self.hash_version = Some(version.into());
         self

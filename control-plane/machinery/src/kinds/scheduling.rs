@@ -1,4 +1,4 @@
-//! Where and how pods run: `scheduling.k8s.io`, `node.k8s.io`, `coordination.k8s.io`, `resource.k8s.io`.
+//! The kinds of `scheduling.k8s.io`, `node.k8s.io`, `coordination.k8s.io` and `resource.k8s.io`.
 
 use super::row::{cluster, namespaced};
 use crate::kind::Kind;

@@ -1,4 +1,4 @@
-//! Who may do what: `rbac.authorization.k8s.io`, `certificates.k8s.io`.
+//! The kinds of `rbac.authorization.k8s.io` and `certificates.k8s.io`.
 
 use super::row::{cluster, namespaced};
 use crate::kind::{Kind, Verbs};

@@ -1,4 +1,4 @@
-//! What shapes the API server itself: `admissionregistration.k8s.io`, `apiextensions.k8s.io`, `apiregistration.k8s.io`,
+//! The kinds that configure the API server itself: `admissionregistration.k8s.io`, `apiextensions.k8s.io`, `apiregistration.k8s.io` and
 //! `flowcontrol.apiserver.k8s.io`.
 
 use super::row::cluster;

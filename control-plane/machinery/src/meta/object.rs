@@ -7,34 +7,34 @@ use crate::lookup::{member, member_mut, slot};
 
 /// Metadata of an object, empty where it is not set.
 pub trait ObjectExt {
-    /// The value at a chain of fields.
+    /// Returns the value at a path of field names.
     fn field(&self, path: &[&str]) -> Option<&Value>;
 
-    /// The text at a chain of fields; empty where it is no text.
+    /// Returns the string at `path`, or an empty string if there is none.
     fn text(&self, path: &[&str]) -> &str {
         self.field(path).and_then(Value::as_str).unwrap_or_default()
     }
 
-    /// The number at a chain of fields.
+    /// Returns the integer at `path`, if there is one.
     fn number(&self, path: &[&str]) -> Option<i64> {
         self.field(path).and_then(Value::as_i64)
     }
 
-    /// The flag at a chain of fields; `false` where it is not set.
+    /// Returns the boolean at `path`, or `false` if it is not set.
     fn flag(&self, path: &[&str]) -> bool {
         self.field(path)
             .and_then(Value::as_bool)
             .unwrap_or_default()
     }
 
-    /// The elements of the list at a chain of fields; none where it is no list.
+    /// Returns the elements of the list at `path`, or an empty slice if there is no list.
     fn list(&self, path: &[&str]) -> &[Value] {
         self.field(path)
             .and_then(Value::as_array)
             .map_or(&[], Vec::as_slice)
     }
 
-    /// The map at a chain of fields.
+    /// Returns the map at `path`, if there is one.
     fn map(&self, path: &[&str]) -> Option<&Map<String, Value>> {
         self.field(path).and_then(Value::as_object)
     }
@@ -116,20 +116,20 @@ impl ObjectExt for Value {
 
 /// Changing an object that is a JSON value.
 pub trait ObjectMutExt {
-    /// The map at a chain of fields, made where it is missing. What stands there and is no map is replaced.
+    /// Returns the map at `path`, creating it if it is missing. A value that is not a map is replaced.
     fn map_mut(&mut self, path: &[&str]) -> &mut Map<String, Value>;
 
-    /// Sets the last field of a chain.
+    /// Sets the field at `path` to `value`.
     fn set(&mut self, path: &[&str], value: impl Into<Value>) {
         if let Some((last, parents)) = path.split_last() {
             *slot(self.map_mut(parents), last) = value.into();
         }
     }
 
-    /// Sets the last field of a chain unless it has a value. Nothing is made where a parent is missing.
+    /// Sets the field at `path` unless it has a value. Does nothing if a parent is missing.
     fn set_default(&mut self, path: &[&str], value: impl Into<Value>);
 
-    /// Takes the last field of a chain out.
+    /// Removes the field at `path` and returns its value.
     fn remove_field(&mut self, path: &[&str]) -> Option<Value>;
 }
 
@@ -165,7 +165,7 @@ impl ObjectMutExt for Value {
     }
 }
 
-/// The map at a chain of fields, if there is one.
+/// Returns the map at `path` if it exists, without creating it.
 fn existing<'v>(value: &'v mut Value, path: &[&str]) -> Option<&'v mut Map<String, Value>> {
     path.iter().try_fold(value.as_object_mut()?, |map, step| {
         member_mut(map, step)?.as_object_mut()
@@ -181,7 +181,7 @@ pub fn controller_of(object: &Value) -> Option<&Value> {
 }
 
 impl<'a> PartialMeta<'a> {
-    /// The same view of an object that is parsed already.
+    /// Borrows the metadata of an object that is already parsed.
     pub fn of(object: &'a Value) -> PartialMeta<'a> {
         let metadata = object.field(&["metadata"]).unwrap_or(&Value::Null);
         let text = |field: &str| Str::from(metadata.text(&[field]));
@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_set_and_taken() {
+    fn fields_can_be_set_defaulted_and_removed() {
         let mut object = json!({"spec": {"type": null}});
         object.set(&["metadata", "labels", "app"], "web");
         object.set_default(&["spec", "type"], "ClusterIP");

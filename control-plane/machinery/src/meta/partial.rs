@@ -1,4 +1,4 @@
-//! The metadata of an object in JSON bytes, borrowed from them, without making anything of the rest.
+//! Reads an object's metadata from its JSON bytes, borrowing from them and skipping the rest.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -88,16 +88,17 @@ pub struct PartialObject<'a> {
 }
 
 impl<'a> PartialObject<'a> {
-    /// Reads type and metadata and skips the rest.
+    /// Parses the type and metadata of an object and skips the rest.
     ///
     /// # Errors
-    /// When the bytes are no JSON object with well-typed metadata.
+    ///
+    /// Fails if the bytes are not a JSON object with well-typed metadata.
     pub fn from_json(bytes: &'a [u8]) -> Result<PartialObject<'a>, serde_json::Error> {
         serde_json::from_slice(bytes)
     }
 }
 
-/// What the machinery reads of `ObjectMeta`; empty where it is not set.
+/// The fields of `ObjectMeta` that the API machinery reads. Unset fields are empty.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PartialMeta<'a> {
@@ -147,7 +148,7 @@ pub struct OwnerReference<'a> {
 }
 
 impl<'a> OwnerReference<'a> {
-    /// The same view of a reference that is parsed already.
+    /// Borrows an owner reference that is already parsed.
     pub fn of(owner: &'a Value) -> OwnerReference<'a> {
         OwnerReference {
             api_version: owner.text(&["apiVersion"]).into(),

@@ -19,7 +19,7 @@ pub const TOTAL_ANNOTATION_SIZE_LIMIT: usize = 256 * 1024;
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
 
-/// A text that names an object, or from which names are made.
+/// A name to validate: an object's name, or the `generateName` prefix from which names are made.
 #[derive(Clone, Copy, Debug)]
 pub enum NameOf<'a> {
     Object(&'a str),
@@ -27,7 +27,7 @@ pub enum NameOf<'a> {
 }
 
 impl NameOf<'_> {
-    /// The text to check as a name: a base may end with a dash, because more follows.
+    /// Returns the text to validate as a name. A trailing dash of a `generateName` prefix is masked, because a suffix will follow.
     pub fn checked(&self) -> Cow<'_, str> {
         match *self {
             NameOf::Base(base) if base.len() > 1 && base.ends_with('-') => {
@@ -39,8 +39,7 @@ impl NameOf<'_> {
     }
 }
 
-/// Errors in the metadata of an object that is to be created. `name_errors` are the messages about a name, or about what
-/// a name was made from (`generateName`).
+/// Validates the metadata of an object to be created. `name_errors` returns the messages for an invalid name or `generateName`.
 pub fn validate_meta_create(
     object: &Value,
     namespaced: bool,
@@ -242,7 +241,7 @@ fn validate_owners(object: &Value, meta: &PartialMeta<'_>, errors: &mut FieldErr
     }
 }
 
-/// Errors in finalizers without a domain that are none of Kubernetes' own. What an object has already is let through.
+/// Rejects finalizers that have no domain and are not Kubernetes' own. Finalizers that the old object already has are accepted.
 pub fn validate_known_finalizers(object: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
     const KNOWN: [&str; 3] = ["kubernetes", ORPHAN, FOREGROUND];
     let path = FieldPath::root("metadata.finalizers");
@@ -291,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn creation_is_checked() {
+    fn metadata_is_validated_on_create() {
         assert_eq!(
             create(json!({"name": "web", "namespace": "default", "labels": {"app": "web"}})),
             [""; 0]
@@ -323,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn new_finalizers_have_a_domain() {
+    fn new_finalizers_must_have_a_domain() {
         let object =
             json!({"metadata": {"finalizers": ["orphan", "mine", "example.com/x", "kept"]}});
         let old = json!({"metadata": {"finalizers": ["kept"]}});
@@ -339,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_controllers_is_not_shown_for_each_of_them() {
+    fn errors_about_many_controller_references_stay_small() {
         let owner = |n: usize| json!({"apiVersion": "v1", "kind": "A", "name": format!("{n}"), "uid": "1", "controller": true});
         let owners: Vec<Value> = (0..30_000).map(owner).collect();
         let object =
@@ -352,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn updates_keep_identity() {
+    fn updates_cannot_change_identifying_metadata() {
         let old = json!({"metadata": {"name": "a", "uid": "1", "resourceVersion": "1"}});
         let new = json!({"metadata": {"name": "a", "uid": "2", "resourceVersion": "1"}});
         let errors: Vec<String> = validate_meta_update(&new, &old)

@@ -2,9 +2,9 @@
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/names`.
 
-/// Random characters at the end of a generated name.
+/// The number of random characters at the end of a generated name.
 pub const GENERATED_SUFFIX_LENGTH: usize = 5;
-/// What of `generateName` is kept, so that the whole still fits a DNS label.
+/// The maximum length of `generateName` that is kept, so that the whole name still fits a DNS label.
 pub const MAX_GENERATED_BASE_LENGTH: usize = super::MAX_LABEL_LENGTH - GENERATED_SUFFIX_LENGTH;
 
 // No vowels and nothing that is easily mistaken, so that no words appear.
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn suffix_follows_the_random_bits() {
+    fn generated_name_suffix_is_derived_from_the_random_bits() {
         assert_eq!(generate_name("web-", 0), "web-bbbbb");
         assert_eq!(generate_name("web-", 1), "web-cbbbb");
         assert_eq!(generate_name(&"x".repeat(80), 7).len(), 63);

@@ -10,7 +10,7 @@ fn parent_directory_errors(value: &str) -> Option<String> {
     }
 }
 
-/// A key of a ConfigMap or Secret.
+/// Validates a key of a ConfigMap or Secret.
 pub fn config_map_key_errors(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if value.len() > MAX_SUBDOMAIN_LENGTH {
@@ -28,7 +28,7 @@ pub fn config_map_key_errors(value: &str) -> Vec<String> {
     errors
 }
 
-/// The name of an environment variable: any printable ASCII but `=` (KEP-4369).
+/// Validates the name of an environment variable: any printable ASCII except `=` (KEP-4369).
 pub fn env_var_name_errors(value: &str) -> Vec<String> {
     if value.is_empty() {
         return vec!["environment variable name must be non-empty".to_owned()];
@@ -44,7 +44,7 @@ pub fn env_var_name_errors(value: &str) -> Vec<String> {
     ]
 }
 
-/// The name of a port (IANA service name).
+/// Validates the name of a port (an IANA service name).
 pub fn port_name_errors(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if value.len() > 15 {
@@ -68,7 +68,7 @@ pub fn port_name_errors(value: &str) -> Vec<String> {
     errors
 }
 
-/// A port number that is not zero.
+/// Validates a port number. Zero is not allowed.
 pub fn port_number_errors(port: i64) -> Vec<String> {
     if (1..=65535).contains(&port) {
         Vec::new()
@@ -77,7 +77,7 @@ pub fn port_number_errors(port: i64) -> Vec<String> {
     }
 }
 
-/// The name of an HTTP header.
+/// Validates the name of an HTTP header.
 pub fn http_header_name_errors(value: &str) -> Vec<String> {
     if !value.is_empty()
         && value
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_checked() {
+    fn keys_and_names_inside_objects_are_validated() {
         assert!(config_map_key_errors("app.conf").is_empty());
         assert_eq!(config_map_key_errors("..x"), ["must not start with '..'"]);
         assert_eq!(config_map_key_errors("a/b").len(), 1);

@@ -1,5 +1,5 @@
-//! Documents of kinds that are defined at run time: their paths are made like those of others, their definitions are handed
-//! in.
+//! OpenAPI documents of kinds that are defined at run time. Their paths are generated like those of built-in kinds, and their definitions
+//! are passed in.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -13,7 +13,7 @@ use super::{closure, collect_references, write_entry};
 use crate::kind::{Kind, KindTable, Subresource};
 use crate::schema::Schema;
 
-/// A kind in one version.
+/// One version of a custom resource kind, as its OpenAPI document needs it.
 #[derive(Debug, Clone, Copy)]
 pub struct CustomKind<'a> {
     pub group: &'a str,
@@ -38,7 +38,7 @@ pub fn field_description(definition: &str, field: &str) -> Option<String> {
 }
 
 impl CustomKind<'_> {
-    /// The same as a row of the table of kinds. What it can do is what any kind with a status and a scale can.
+    /// Converts this custom kind to a `Kind`, which offers the same operations as any built-in kind with its subresources.
     fn row(&self) -> Kind {
         let table = KindTable::builtin();
         let like = table.kind("apps", "Deployment");
@@ -74,18 +74,19 @@ impl CustomKind<'_> {
         paths
     }
 
-    /// Its paths in the v2 document.
+    /// Returns the kind's paths in the OpenAPI v2 document.
     pub fn openapi_v2_paths(&self) -> impl Iterator<Item = (String, Value)> {
         let paths = self.paths().into_iter();
         paths.map(|(path, item)| (path, path_item(item)))
     }
 }
 
-/// Writes the v3 document of a group and version all of whose kinds are defined at run time. `definitions` are those of the
-/// kinds and their lists, each under its [`custom_definition_name`].
+/// Writes the OpenAPI v3 document of a group and version that has only custom kinds. `definitions` holds the schemas of the kinds and their
+/// lists, each under its [`custom_definition_name`].
 ///
 /// # Errors
-/// Those of the writer.
+///
+/// Returns the writer's error.
 pub fn write_custom_openapi_v3(
     group: &str,
     version: &str,

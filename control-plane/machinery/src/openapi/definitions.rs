@@ -1,6 +1,6 @@
-//! Schemas of types as OpenAPI has them, from the schema table.
+//! Generates the OpenAPI schemas of types from the schema table.
 //!
-//! It is here once for both dialects: v2 and v3 differ in how they refer and in what they may say beside a reference.
+//! One writer serves both v2 and v3, which differ in how they write references and in what may appear beside a reference.
 
 use serde_json::{Map, Value, json};
 
@@ -23,7 +23,8 @@ pub(super) enum Dialect {
 pub(super) struct Writer<'a> {
     schema: &'a Schema,
     dialect: Dialect,
-    /// Shared definitions (DeleteOptions) name the kinds of this group and version and of the core group only.
+    /// The document's group and version. Shared definitions (DeleteOptions) list only the kinds of this group version and of the core
+    /// group.
     group_version: Option<(&'a str, &'a str)>,
     descriptions: Descriptions,
 }
@@ -222,7 +223,8 @@ impl<'a> Writer<'a> {
         json!({"$ref": pointer(self.dialect, name)})
     }
 
-    /// The descriptions of a definition. The crate has none for lists: those are the same for every kind.
+    /// Returns the descriptions of a definition and its fields. k8s-openapi has none for list types, so these get the same generic text for
+    /// every kind.
     fn text(&self, definition: &Definition) -> DefinitionText {
         let mut text = self.descriptions.definition(definition.name);
         let list_of = definition.short_name().strip_suffix("List");

@@ -1,7 +1,6 @@
-//! The descriptions that describe types and fields: the k8s-openapi crate's, packed (see `data/README.md`).
+//! The descriptions of types and fields, taken from the k8s-openapi crate and compressed (see `data/README.md`).
 //!
-//! They are inflated for each document that is written and dropped after it, because the text is most of a megabyte and
-//! needed rarely.
+//! They are inflated for each document that is written and dropped afterwards, because the text is most of a megabyte and rarely needed.
 
 use std::collections::HashMap;
 use std::io::Read;
@@ -11,7 +10,7 @@ static PACKED: &[u8] = include_bytes!("../../data/descriptions.txt.gz");
 /// All descriptions, by definition and field.
 pub(super) struct Descriptions {
     text: String,
-    /// Definition name to the location of its first line.
+    /// The position of each definition's first line, by definition name.
     definitions: HashMap<String, usize>,
 }
 

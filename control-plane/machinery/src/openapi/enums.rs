@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 pub(super) static TABLE: &str = include_str!("../../data/enums.txt");
 
-/// The values as JSON, by definition and field.
+/// The allowed values of enum fields as JSON, by definition and field.
 static VALUES: LazyLock<HashMap<(&str, &str), &str>> = LazyLock::new(|| {
     let rows = TABLE.lines().filter_map(|line| {
         let (definition, rest) = line.split_once(' ')?;

@@ -21,7 +21,7 @@ pub(super) struct GroupVersion<'a> {
 }
 
 impl GroupVersion<'_> {
-    /// `api/v1`, `apis/apps/v1`.
+    /// Returns the URL path of the group version, such as `api/v1` or `apis/apps/v1`.
     pub(super) fn path(self) -> String {
         match self.group {
             "" => format!("api/{}", self.version),
@@ -29,12 +29,12 @@ impl GroupVersion<'_> {
         }
     }
 
-    /// `CoreV1`, `RbacAuthorizationV1`.
+    /// Returns the group version in CamelCase, such as `CoreV1` or `RbacAuthorizationV1`.
     fn camel(self) -> String {
         camel_group(self.group) + &title(self.version)
     }
 
-    /// `core_v1`, `rbacAuthorization_v1`.
+    /// Returns the OpenAPI tag of the group version, such as `core_v1` or `rbacAuthorization_v1`.
     fn tag(self) -> String {
         let group = camel_group(self.group);
         group[..1].to_lowercase() + &group[1..] + "_" + self.version
@@ -60,7 +60,7 @@ struct PathItem {
     operations: Vec<(&'static str, Value, Vec<&'static str>)>,
 }
 
-/// What an operation is about.
+/// The resource that an OpenAPI operation acts on.
 #[derive(Clone, Copy)]
 struct Subject<'a> {
     kind: &'a Kind,
@@ -163,7 +163,7 @@ impl PathItem {
         self.operations.push((method, operation, names));
     }
 
-    /// Parameters that all methods share stand on the path.
+    /// Finishes the path item and returns it with its path. Parameters that all methods share move to the path level.
     fn finish(self) -> Option<(String, Value)> {
         let (_, _, first) = self.operations.first()?;
         let shared: Vec<&str> = first
@@ -310,7 +310,7 @@ fn create(item: &mut PathItem, subject: Subject<'_>) {
     );
 }
 
-/// How a kind's objects may be patched. kubectl applies with a strategic merge patch wherever that stands here.
+/// Returns the patch content types that a kind accepts. kubectl applies with a strategic merge patch whenever that type is listed.
 fn patch_types(subject: Subject<'_>) -> &'static [&'static str] {
     let all = &[
         "application/apply-patch+yaml",
@@ -321,7 +321,7 @@ fn patch_types(subject: Subject<'_>) -> &'static [&'static str] {
     if subject.is_custom() { &all[..3] } else { all }
 }
 
-/// Adds a body of a definition of the meta group.
+/// Adds a request body to the operation, whose schema is the definition `name` of the meta group.
 fn with_body(mut operation: Value, name: &str, content_types: &[&str], required: bool) -> Value {
     let schema = refer(&format!("{META}{name}"));
     let content: Map<String, Value> = content_types
@@ -457,7 +457,7 @@ fn subresource_items(
     items
 }
 
-/// A subresource that is a connection: its response is no object.
+/// Builds the path item of a connect subresource, whose response is a stream and not an object.
 fn connect_item(
     subject: Subject<'_>,
     subresource: &Subresource,
@@ -502,7 +502,7 @@ pub(super) fn resources(version: GroupVersion<'_>) -> (String, Value) {
     (format!("/{}/", version.path()), operation)
 }
 
-/// The single path of the documents beside those of group versions: `api`, `apis`, `apis/GROUP`, `version`.
+/// Builds the only path of an OpenAPI document that does not belong to a group version: `api`, `apis`, `apis/GROUP` or `version`.
 pub(super) fn discovery(parts: &[&str]) -> (String, Value) {
     let (definition, id, tag) = match parts {
         ["api"] => (

@@ -1,8 +1,8 @@
-//! The parameters of operations: what may stand in the query and what in the path.
+//! The query and path parameters of OpenAPI operations.
 
 use serde_json::{Value, json};
 
-/// A parameter: name (in braces if it stands in the path), JSON type, where it stands, what it does.
+/// A parameter: its name (in braces for a path parameter), JSON type, location and description.
 type Row = (&'static str, &'static str, &'static str, &'static str);
 
 const ROWS: &[Row] = &[
@@ -279,7 +279,7 @@ pub(super) const LOG: &[&str] = &[
     "timestamps",
 ];
 
-/// The parameter object of a row; v2 has the type beside the name, v3 in a schema.
+/// Builds the OpenAPI object of the parameter `name`. In v2 the type is beside the name, and in v3 it is in a schema.
 pub(super) fn parameter(name: &str, v2: bool) -> Value {
     let (name, ty, place, description) = ROWS
         .iter()

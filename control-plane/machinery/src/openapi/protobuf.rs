@@ -4,7 +4,7 @@
 
 use serde_json::{Map, Value};
 
-/// Writes one message.
+/// A protobuf message that is being encoded.
 #[derive(Default)]
 struct Message(Vec<u8>);
 
@@ -46,7 +46,7 @@ impl Message {
         self.bytes(field, &message.0);
     }
 
-    /// A `Named…` message: name and value.
+    /// Writes a `Named…` message, which is a name with a value, as the given field.
     fn named(&mut self, field: u64, name: &str, value: Message) {
         let mut named = Message::default();
         named.bytes(1, name.as_bytes());
@@ -54,7 +54,7 @@ impl Message {
         self.message(field, named);
     }
 
-    /// Extensions as `NamedAny`, whose values are YAML; JSON is YAML too.
+    /// Writes vendor extensions as `NamedAny` messages. Their values are YAML, of which JSON is a subset.
     fn extensions(&mut self, field: u64, map: &Map<String, Value>) {
         for (name, value) in map.iter().filter(|(name, _)| name.starts_with("x-")) {
             let mut any = Message::default();
@@ -64,7 +64,7 @@ impl Message {
     }
 }
 
-/// A message that holds one other.
+/// Returns a message whose only field is `inner`.
 fn wrap(field: u64, inner: Message) -> Message {
     let mut out = Message::default();
     out.message(field, inner);

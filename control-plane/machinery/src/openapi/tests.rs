@@ -1,4 +1,4 @@
-//! The generated documents against those of an upstream API server, where they are at hand.
+//! Compares the generated OpenAPI documents with those of an upstream API server, if these are available.
 
 use super::*;
 
@@ -15,7 +15,7 @@ fn golden(path: &str) -> Option<Value> {
     Some(serde_json::from_slice(&text).expect("golden data is JSON"))
 }
 
-/// Takes out what is worded freely or has no order.
+/// Normalizes a document for comparison by removing free-form text and sorting unordered lists.
 fn plain(value: &mut Value) {
     match value {
         Value::Object(map) => {
@@ -50,7 +50,7 @@ fn versions() -> Vec<String> {
 }
 
 #[test]
-fn schemas_are_upstreams() {
+fn openapi_schemas_match_upstream() {
     let mut compared = 0;
     for path in versions() {
         let Some(mut expect) = golden(&path) else {
@@ -112,7 +112,7 @@ fn operations_of(document: &Value) -> BTreeSet<String> {
 }
 
 #[test]
-fn operations_are_upstreams() {
+fn openapi_operations_match_upstream() {
     for path in versions() {
         let Some(expect) = golden(&path) else {
             continue;
@@ -144,7 +144,7 @@ fn index_names_every_document_by_hash() {
 }
 
 #[test]
-fn fields_are_described() {
+fn openapi_fields_have_descriptions() {
     let document = document("apis/apps/v1");
     let spec = &document["components"]["schemas"]["io.k8s.api.apps.v1.DeploymentSpec"];
     let replicas = spec["properties"]["replicas"]["description"]
@@ -166,7 +166,7 @@ fn fields_are_described() {
 }
 
 #[test]
-fn v2_refers_only_to_what_it_defines() {
+fn openapi_v2_has_no_dangling_references() {
     let table = KindTable::builtin();
     let mut out = Vec::new();
     openapi_v2(&table, &OpenApiParts::default(), &mut out).expect("memory does not fail");
@@ -197,7 +197,7 @@ fn v2_refers_only_to_what_it_defines() {
 }
 
 #[test]
-fn fields_and_items_name_their_values() {
+fn enum_fields_and_list_items_publish_their_values() {
     let core = document("api/v1");
     let of = |name: &str| &core["components"]["schemas"][format!("io.k8s.api.core.v1.{name}")]["properties"];
     assert_eq!(

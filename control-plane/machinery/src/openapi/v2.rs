@@ -1,6 +1,6 @@
 //! The OpenAPI v2 document of the whole API, as JSON and in the protobuf form that older clients ask for.
 //!
-//! Paths are those of the v3 documents, turned: bodies become parameters, content types are listed per operation.
+//! Its paths are converted from the v3 documents: bodies become parameters, and content types are listed per operation.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -14,17 +14,18 @@ use super::{
 use crate::kind::KindTable;
 use crate::schema::Schema;
 
-/// Paths and definitions that others add to the document: those of custom resources.
+/// Additional paths and definitions for the OpenAPI v2 document, which come from custom resources.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct OpenApiParts {
     pub paths: Map<String, Value>,
     pub definitions: Map<String, Value>,
 }
 
-/// Writes the document of the table's built-in kinds and of `more` as JSON.
+/// Writes the OpenAPI v2 document of the table's built-in kinds and of `more` as JSON.
 ///
 /// # Errors
-/// Those of the writer.
+///
+/// Returns the writer's error.
 pub fn openapi_v2(table: &KindTable, more: &OpenApiParts, out: &mut dyn Write) -> io::Result<()> {
     let schema = Schema::global();
     let mut expected = BTreeSet::new();
@@ -109,7 +110,7 @@ fn for_each_path(
     ])
 }
 
-/// A v3 path item as v2 has it.
+/// Converts an OpenAPI v3 path item to v2.
 pub(super) fn path_item(item: Value) -> Value {
     let Value::Object(methods) = item else {
         return item;

@@ -8,22 +8,22 @@ use serde_json::Value;
 
 use super::lenient::is_free;
 
-/// Why nothing of a patch was applied.
+/// The reason why a JSON patch could not be applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PatchError {
     /// A `test` failed.
     #[error("{0}")]
     Test(String),
-    /// An operation is about something that is not there.
+    /// An operation refers to a path that does not exist.
     #[error("{0}")]
     Missing(String),
-    /// It would make too much of the object.
+    /// The patch exceeds a limit on copying, moving or nesting.
     #[error("{0}")]
     Limit(String),
 }
 
 impl PatchError {
-    /// Of an operation that could not be carried out on `object`.
+    /// Builds the error for an operation that could not be applied to `object`.
     pub(super) fn of(object: &Value, operation: &PatchOperation) -> Self {
         let path = operation.path();
         match operation {
@@ -63,7 +63,7 @@ fn has(object: &Value, path: &Pointer) -> bool {
     object.pointer(path.as_str()).is_some()
 }
 
-/// The value in which a path ends, and what the last part of the path names there.
+/// Returns the map or list that is the parent of `path`, and the path's last segment.
 fn end<'v>(object: &'v Value, path: &Pointer) -> Option<(&'v Value, String)> {
     let last = path.last()?.decoded().into_owned();
     let within = object.pointer(path.parent()?.as_str())?;

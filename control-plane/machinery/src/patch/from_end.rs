@@ -6,7 +6,7 @@ use json_patch::PatchOperation;
 use json_patch::jsonptr::{Pointer, PointerBuf};
 use serde_json::Value;
 
-/// The same operation with indices that count from the start. Those that are before the start stay, and are rejected later.
+/// Returns the operation with negative indices converted to count from the start. Indices before the start are kept, and rejected later.
 pub(super) fn resolved<'o>(
     object: &Value,
     operation: &'o PatchOperation,
@@ -39,7 +39,8 @@ pub(super) fn resolved<'o>(
     Cow::Owned(operation)
 }
 
-/// The last index counts in the list as it will be: `growth` says by how many items a list grows.
+/// Resolves the negative indices in `path`. The last index refers to the list after the operation, and `growth` gives the number of items
+/// that the list gains.
 fn resolve(object: &Value, path: &Pointer, growth: impl Fn(&Pointer) -> usize) -> PointerBuf {
     let mut resolved = PointerBuf::new();
     let mut within = Some(object);
@@ -72,7 +73,7 @@ mod tests {
     use crate::patch::JsonPatch;
 
     #[test]
-    fn every_operation_counts_from_the_end() {
+    fn negative_indices_count_from_the_end_in_every_operation() {
         let object = json!({"a": [1, 2, [3, 4]], "-1": []});
         let step = |op: &str, from: &str, path: &str| json!({"op": op, "from": from, "path": path, "value": 4});
         for (operation, expect) in [

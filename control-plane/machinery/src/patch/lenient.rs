@@ -1,5 +1,5 @@
-//! Where Go's library is more lenient than RFC 6902. Clients count on it: operators ask with a `test` for null whether a field is
-//! absent.
+//! The cases in which Go's JSON patch library is more lenient than RFC 6902. Clients rely on them: operators use a `test` for null to check
+//! that a field is absent.
 
 use std::borrow::Cow;
 
@@ -7,7 +7,7 @@ use json_patch::jsonptr::Pointer;
 use json_patch::{AddOperation, PatchOperation};
 use serde_json::Value;
 
-/// The operation that does the same under RFC 6902; none where nothing is to be done.
+/// Translates an operation into its equivalent under strict RFC 6902. Returns `None` if there is nothing to do.
 pub(super) fn strict<'o>(
     object: &Value,
     operation: &'o PatchOperation,
@@ -30,7 +30,7 @@ pub(super) fn strict<'o>(
     }
 }
 
-/// Whether the path names a key that an object in there could have and has not.
+/// Returns whether `path` names a missing key of an existing JSON object.
 pub(super) fn is_free(object: &Value, path: &Pointer) -> bool {
     let parent = path
         .parent()

@@ -1,6 +1,6 @@
-//! What a JSON patch may make of an object: ten thousand short operations can copy, push aside or nest without end.
+//! Limits on the work of a JSON patch, whose ten thousand short operations could otherwise copy, shift or nest values without bound.
 //!
-//! Each operation is looked at before it is carried out. The limits are far above what patches of real objects do.
+//! Each operation is checked before it is applied. The limits are far above what patches of real objects need.
 
 use json_patch::PatchOperation;
 use json_patch::jsonptr::Pointer;
@@ -11,10 +11,10 @@ use crate::nesting::{MAX_DEPTH, depth};
 
 /// Bytes of JSON that the `copy` operations of one patch may add, upstream's `JSONPatchMaxCopyBytes`.
 const MAX_COPY_BYTES: usize = 3 * 1024 * 1024;
-/// Values that one patch may move, elements of lists that shift for others among them.
+/// The maximum number of values that one patch may move, including list elements shifted by an insertion or removal.
 const MAX_MOVED_VALUES: usize = 10_000_000;
 
-/// What the operations so far have done.
+/// The bytes copied and values moved so far by the operations of a patch.
 #[derive(Default)]
 pub(super) struct Usage {
     copied_bytes: usize,
@@ -22,10 +22,11 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    /// Counts an operation that is about to be carried out on `object`. Paths that lead nowhere cost nothing here.
+    /// Counts an operation that is about to be applied to `object`. Paths that do not exist cost nothing here.
     ///
     /// # Errors
-    /// What the patch has too much of.
+    ///
+    /// Fails if the patch exceeds a limit.
     pub(super) fn count(
         &mut self,
         object: &Value,
@@ -81,7 +82,7 @@ impl Usage {
         Ok(())
     }
 
-    /// An element that is put into a list or taken out of it moves those behind it.
+    /// Counts the list elements that shift when an element is inserted or removed at `path`.
     fn count_shifted(&mut self, object: &Value, path: &Pointer) {
         let parent = path
             .split_back()

@@ -1,7 +1,7 @@
-//! From a JSON object to its message, along the schema table: byte for byte what Go's generated marshallers write.
+//! Encodes a JSON object as a protobuf message using the schema table, byte for byte as Go's generated marshallers do.
 //!
-//! They write every field that is no pointer, list or map, empty or not, in the order of the numbers, and maps by key. A value
-//! that does not fit its type counts as absent.
+//! They write every field that is not a pointer, list or map, even if it is empty, in field number order, and maps sorted by key. A value
+//! that does not fit its type is treated as absent.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -15,7 +15,7 @@ use crate::schema::{Definition, DefinitionForm, Field, Schema, Type, TypeId, par
 
 static NOTHING: Json<'static> = Json::Object(Vec::new());
 
-/// Writes the message of type `id`. A value that is no object counts as one without fields.
+/// Writes the message of type `id`. A value that is not an object is treated as an empty object.
 pub(super) fn message(id: TypeId, json: &Json<'_>, out: &mut Writer) {
     let schema = Schema::global();
     let definition = schema.definition(id);
@@ -100,7 +100,7 @@ fn entries(number: u16, ty: Type, members: &[(Text<'_>, Json<'_>)], out: &mut Wr
     }
 }
 
-/// A list that is a message of its own, with the items under number 1.
+/// Writes a list wrapped in its own message, with the items as field number 1.
 fn wrapped_list(number: u16, ty: Type, json: Option<&Json<'_>>, out: &mut Writer) {
     let end = out.len();
     if let (Type::List(list), Some(Json::List(items))) = (ty, json) {
@@ -112,7 +112,7 @@ fn wrapped_list(number: u16, ty: Type, json: Option<&Json<'_>>, out: &mut Writer
     out.close(number, end);
 }
 
-/// Writes one value as a field; nothing, and `false`, where it does not fit its type.
+/// Writes one value as a field. Writes nothing and returns `false` if the value does not fit its type.
 fn value(number: u16, ty: Type, json: &Json<'_>, out: &mut Writer) -> bool {
     match (ty, json) {
         (Type::String, Json::Text(text)) => out.field(number, text.as_str().as_bytes()),
@@ -153,7 +153,7 @@ fn value(number: u16, ty: Type, json: &Json<'_>, out: &mut Writer) -> bool {
     true
 }
 
-/// What Go writes for a value that is not there and no pointer.
+/// Writes the zero value that Go writes for an unset field that is not a pointer.
 fn zero(number: u16, ty: Type, out: &mut Writer) {
     match ty {
         Type::String | Type::Time | Type::MicroTime => out.field(number, &[]),
@@ -215,7 +215,7 @@ fn time(number: u16, ty: Type, text: &str, out: &mut Writer) -> bool {
     true
 }
 
-/// Types whose JSON is free: raw JSON bytes, or one of two forms.
+/// Writes a value of a free-form type, either as raw JSON bytes or as one of the two alternatives of a union.
 fn any(definition: &Definition, layout: &Layout, json: &Json<'_>, out: &mut Writer) {
     let props = || {
         Type::Struct(

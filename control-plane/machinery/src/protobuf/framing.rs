@@ -1,4 +1,4 @@
-//! What stands around messages: the envelope of an object, the head of a list, the frame of a watch event.
+//! The framing around protobuf messages: the envelope of an object, the head of a list, and the frame of a watch event.
 
 use bytes::{BufMut, Bytes};
 
@@ -10,26 +10,27 @@ use crate::schema::{Schema, TypeId};
 use crate::table::{ListMeta, META_V1};
 
 const LIST_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
-/// What ends every envelope: the content's encoding and type, which are never said.
+/// The last bytes of every envelope: its content encoding and content type, which are always empty.
 const TAIL: [u8; 4] = [0x1a, 0, 0x22, 0];
-/// Tag of a list's items, and of what an envelope holds.
+/// The tag of length-delimited field 2, which holds a list's items and an envelope's content.
 const SECOND: u8 = 0x12;
 
 /// An object in protobuf form as clients get it, with the locations of its parts.
 #[derive(Clone, Debug, Default)]
 pub struct ProtobufObject {
     bytes: Bytes,
-    /// Where the object's message begins within its envelope,
+    /// The offset of the object's message within its envelope.
     message: usize,
-    /// and how long its first field is: the metadata, and with it all that `PartialObjectMetadata` shows.
+    /// The length of the message's first field, the metadata, which is all that `PartialObjectMetadata` shows.
     metadata: usize,
 }
 
 impl ProtobufObject {
-    /// Encodes an object that names its type. Of one whose type is not built in there is only the metadata.
+    /// Encodes a JSON object that has `apiVersion` and `kind`. If its type is not built in, only the metadata is encoded.
     ///
     /// # Errors
-    /// Where the bytes are no JSON.
+    ///
+    /// Fails if the bytes are not JSON.
     pub fn encode(json: &[u8]) -> Result<Self, ProtobufError> {
         let object = Json::parse(json).map_err(|error| ProtobufError::Json(error.to_string()))?;
         let text = |name| object.get(name).and_then(Json::as_str).unwrap_or_default();
@@ -60,12 +61,12 @@ impl ProtobufObject {
         })
     }
 
-    /// All of it: a response's body.
+    /// Returns the whole encoded object with its envelope, as a response body.
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// The object as an item of a list: a part of [`ProtobufObject::bytes`], as the metadata are.
+    /// Returns the object's message without the envelope, as a list item. Like the metadata, it is a slice of [`ProtobufObject::bytes`].
     pub fn message(&self) -> &[u8] {
         let end = self.bytes.len().saturating_sub(TAIL.len());
         &self.bytes[self.message..end]
@@ -98,7 +99,8 @@ fn named(name: &str) -> TypeId {
     found.expect("the schema table has the types of metadata")
 }
 
-/// How many bytes the first field of a message has, with its head, if it is a message too.
+/// Returns the length of a message's first field including its tag and length prefix, or 0 if that field is not a nested message with
+/// number 1.
 fn first_field(message: &[u8]) -> usize {
     let mut length = 0;
     for (at, byte) in message.iter().enumerate().skip(1).take(5) {
@@ -111,7 +113,7 @@ fn first_field(message: &[u8]) -> usize {
     0
 }
 
-/// Puts an envelope's head before the `length` bytes that it holds.
+/// Prepends an envelope's head to the `length` bytes of its content.
 fn close(out: &mut Writer, length: usize, api_version: &str, kind: &str) {
     out.varint(length as u64);
     out.put(&[SECOND]);
@@ -122,7 +124,7 @@ fn close(out: &mut Writer, length: usize, api_version: &str, kind: &str) {
     out.put(PROTOBUF_MAGIC);
 }
 
-/// What a list begins with whose items, with their heads, have `items` bytes.
+/// Returns the bytes that precede the items of a protobuf list. `items` is the total size of the items with their heads.
 pub fn protobuf_list_head(api_version: &str, kind: &str, meta: &ListMeta, items: usize) -> Bytes {
     let meta = serde_json::to_vec(meta).unwrap_or_default();
     let meta = Json::parse(&meta).unwrap_or(Json::Null);
@@ -134,22 +136,22 @@ pub fn protobuf_list_head(api_version: &str, kind: &str, meta: &ListMeta, items:
     Bytes::copy_from_slice(out.bytes())
 }
 
-/// What a list ends with.
+/// The bytes that follow the last item of a protobuf list.
 pub const PROTOBUF_LIST_TAIL: &[u8] = &TAIL;
 
-/// How many bytes stand before an item of `length` bytes.
+/// Returns the size of the tag and length prefix of a list item of `length` bytes.
 pub fn protobuf_item_head_length(length: usize) -> usize {
     1 + varint(length as u64).1
 }
 
-/// Writes what stands before an item of `length` bytes.
+/// Writes the tag and length prefix of a list item of `length` bytes.
 pub fn put_protobuf_item_head(length: usize, out: &mut impl BufMut) {
     let (bytes, len) = varint(length as u64);
     out.put_u8(SECOND);
     out.put_slice(&bytes[..len]);
 }
 
-/// An event of a watch: its length in four bytes, then a `WatchEvent` around an object's whole form.
+/// Encodes a watch event: its length in four bytes, then a `WatchEvent` that holds the object with its envelope.
 pub fn protobuf_event(event_type: &str, object: &[u8]) -> Bytes {
     let mut out = Writer::with_capacity(object.len() + 32);
     out.field(1, object);

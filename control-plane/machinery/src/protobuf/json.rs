@@ -7,7 +7,7 @@ use std::fmt;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
-/// One value.
+/// A JSON value that borrows its strings from the input.
 #[derive(Debug)]
 pub(super) enum Json<'a> {
     Null,
@@ -20,7 +20,7 @@ pub(super) enum Json<'a> {
     Object(Vec<(Text<'a>, Json<'a>)>),
 }
 
-/// A text, owned only where it holds escapes.
+/// A JSON string that is borrowed from the input unless it contains escapes.
 #[derive(Debug)]
 pub(super) struct Text<'a>(Cow<'a, str>);
 
@@ -39,7 +39,7 @@ impl<'a> Json<'a> {
         }
     }
 
-    /// The member of an object; the last one counts where a name stands twice.
+    /// Returns the object's member called `name`. If the name occurs twice, the last one wins.
     pub(super) fn get(&self, name: &str) -> Option<&Json<'a>> {
         let Json::Object(members) = self else {
             return None;
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn documents_are_written_as_they_were_read() {
+    fn borrowed_json_round_trips() {
         let text =
             r#"{"a":[1,-2,18446744073709551615,1.5,true,null],"b\n":"é\"","c":{"d":{},"e":[]}}"#;
         let json = Json::parse(text.as_bytes()).expect("JSON");

@@ -1,10 +1,10 @@
-//! In which order the fields of a type stand in its message: by number, with the structs that JSON does not show.
+//! The order of a type's fields in its protobuf message: by field number, including the embedded structs that JSON inlines.
 
 use std::sync::OnceLock;
 
 use crate::schema::{Definition, DefinitionForm, Schema, TypeId};
 
-/// Fields that one definition has at most.
+/// The maximum number of fields in one definition.
 pub(super) const FIELDS_LIMIT: usize = 64;
 
 /// A part of a message.
@@ -12,7 +12,7 @@ pub(super) const FIELDS_LIMIT: usize = 64;
 pub(super) enum Slot {
     /// Index of a field of the definition.
     Field(u8),
-    /// A struct whose fields are the outer one's in JSON.
+    /// An embedded struct, whose fields JSON inlines into the outer struct.
     Inlined(u16, Box<[Slot]>),
 }
 
@@ -20,11 +20,11 @@ pub(super) enum Slot {
 #[derive(Debug, Default)]
 pub(super) struct Layout {
     pub(super) slots: Box<[Slot]>,
-    /// For unions of a schema and something else: the schema.
+    /// The type of the schema alternative, if this definition is a union of a schema and something else.
     pub(super) schema: Option<TypeId>,
 }
 
-/// The layouts of all built-in types, made when the first object is encoded.
+/// Returns the layout of the type `id`. The layouts of all built-in types are computed when the first object is encoded.
 pub(super) fn layout(id: TypeId) -> &'static Layout {
     static LAYOUTS: OnceLock<Box<[Layout]>> = OnceLock::new();
     let make = || {
@@ -70,7 +70,8 @@ fn of(schema: &Schema, definition: &Definition) -> Layout {
     }
 }
 
-/// Fields with the numbers that lead to them, sorted; the first `depth` numbers are the same.
+/// Builds the slots of a message from its fields, each given with its path of field numbers. The paths must be sorted and share their first
+/// `depth` numbers.
 fn slots(locations: &[(Vec<u16>, u8)], depth: usize) -> Box<[Slot]> {
     let groups = locations.chunk_by(|(a, _), (b, _)| a[depth] == b[depth]);
     let slot = |group: &[(Vec<u16>, u8)]| match group {

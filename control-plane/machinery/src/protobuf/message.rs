@@ -1,6 +1,6 @@
-//! From a message to a JSON object, along the schema table.
+//! Decodes a protobuf message to a JSON object using the schema table.
 //!
-//! Go writes fields that are no pointers even when they are empty; its JSON leaves those out, and so does this.
+//! Go writes non-pointer fields to protobuf even when they are empty, but omits them from JSON. This decoder omits them too.
 
 use std::cell::Cell;
 
@@ -11,8 +11,7 @@ use super::{DURATION, ProtobufError, VERBS, scalar};
 use crate::nesting::{MAX_DEPTH, MAX_VALUES, depth};
 use crate::schema::{Definition, DefinitionForm, Field, Schema, Type, TypeId};
 
-/// Messages within messages, each up to two levels of JSON; schemas of custom resources nest, everything else stays far
-/// below.
+/// The maximum nesting depth of messages, each of which adds up to two levels of JSON. Only the schemas of custom resources nest deeply.
 const MAX_MESSAGE_DEPTH: usize = 60;
 
 /// Reads the fields of a message into `out`.
@@ -33,13 +32,14 @@ pub(super) fn read(
 struct Walk<'s> {
     schema: &'s Schema,
     depth: usize,
-    /// Elements of lists and maps so far: an empty one takes two bytes here and many in an object.
+    /// The number of list and map elements decoded so far. It is limited because an empty element takes two bytes on the wire but many in
+    /// memory.
     values: &'s Cell<usize>,
 }
 
 impl<'s> Walk<'s> {
-    /// `location` holds the field numbers of the structs that this message is inlined from: in JSON their fields are the
-    /// outer struct's own, in protobuf they are messages.
+    /// Decodes a message's fields into `out`. `location` holds the field numbers of the embedded structs that lead to this message: JSON
+    /// inlines their fields, while protobuf nests them as messages.
     fn fields(
         &self,
         definition: &'s Definition,
@@ -188,7 +188,7 @@ impl<'s> Walk<'s> {
         Ok((key, value.unwrap_or_else(empty)))
     }
 
-    /// A list that is a map's value is a message of its own, with the items under number 1.
+    /// Decodes a list that is a map value. Such a list is wrapped in its own message, with the items as field number 1.
     fn wrapped_list(&self, ty: Type, bytes: &[u8], at: Location) -> Result<Value, ProtobufError> {
         let Type::List(list) = ty else {
             return Err(at.mismatch());
@@ -232,7 +232,7 @@ impl<'s> Walk<'s> {
         Ok(Some(Value::Object(object)))
     }
 
-    /// Types whose JSON is free: raw JSON bytes, or one of two forms.
+    /// Decodes a value of a free-form type, which is either raw JSON bytes or one of the two alternatives of a union.
     fn any(
         &self,
         definition: &Definition,
@@ -281,7 +281,7 @@ impl<'s> Walk<'s> {
     }
 }
 
-/// Where an error happened.
+/// The place in an object where a decoding error occurred.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Location {
     message: &'static str,
@@ -313,7 +313,7 @@ impl Location {
 
 enum Found<'d> {
     Field(&'d Field),
-    /// A struct whose fields are the outer one's in JSON.
+    /// An embedded struct, whose fields JSON inlines into the outer struct.
     Inlined,
     Nothing,
 }
@@ -340,7 +340,7 @@ fn inlined_path(field: &Field) -> impl Iterator<Item = u64> {
     steps.filter_map(|step| step.rsplit_once(':')?.1.parse().ok())
 }
 
-/// What Go's JSON leaves out.
+/// Returns whether a value is null or a zero scalar, which Go's JSON encoder omits.
 fn is_empty(value: &Value) -> bool {
     match value {
         Value::Null => true,

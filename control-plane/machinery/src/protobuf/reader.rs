@@ -8,7 +8,7 @@ pub(super) enum Wire<'a> {
     Varint(u64),
     Fixed64(u64),
     Bytes(&'a [u8]),
-    /// Read and known to no type here.
+    /// A 32-bit fixed-width value. It is skipped, because no type in the schema uses it.
     Fixed32,
 }
 

@@ -1,4 +1,4 @@
-//! Values that are one value in JSON: texts, numbers, times, quantities.
+//! Decodes the protobuf values that are scalars in JSON: strings, numbers, times and quantities.
 
 use base64::Engine;
 use jiff::Timestamp;

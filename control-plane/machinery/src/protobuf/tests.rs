@@ -1,4 +1,4 @@
-//! Golden objects of Kubernetes 1.36 in both forms, where they are at hand, and garbage.
+//! Tests of the protobuf codec with Kubernetes 1.36's golden objects in JSON and protobuf, if they are available, and with malformed input.
 
 use std::path::PathBuf;
 
@@ -11,14 +11,14 @@ use serde_json::{Value, json};
 use super::*;
 use crate::schema::{Definition, DefinitionForm, Form, Type, decode};
 
-/// Files that hold no object of the API proper.
+/// The golden files that are skipped because they hold no regular API object.
 const SKIPPED: [&str; 3] = [
     "admission.k8s.io",
     "imagepolicy.k8s.io",
     "apidiscovery.k8s.io",
 ];
 
-/// Name, JSON and protobuf of every object; none where the files are not at hand.
+/// Returns the name, JSON and protobuf of every golden object, or nothing if the files are not available.
 fn golden_objects() -> Vec<(String, Vec<u8>, Vec<u8>)> {
     let folder = testbed_core::skip::outside_data("kubernetes/wire");
     let paths = folder
@@ -39,7 +39,7 @@ fn golden_objects() -> Vec<(String, Vec<u8>, Vec<u8>)> {
 }
 
 #[test]
-fn golden_objects_are_the_same_in_both_forms() {
+fn golden_objects_match_in_json_and_protobuf() {
     let (mut seen, mut wrong) = (0, Vec::new());
     let objects = golden_objects();
     let any = !objects.is_empty();
@@ -102,7 +102,7 @@ fn first_difference(path: &str, actual: &Value, expected: &Value) -> String {
 }
 
 #[test]
-fn empty_fields_are_left_out() {
+fn protobuf_decoding_omits_empty_fields() {
     // {metadata: {name: "n", generateName: "", namespace: ""}, spec: {}, status: {phase: ""}} of a Namespace.
     let meta = [&[0x0a, 1, b'n', 0x12, 0, 0x1a, 0][..]].concat();
     let object = [
@@ -129,7 +129,7 @@ fn empty_fields_are_left_out() {
 }
 
 #[test]
-fn garbage_is_rejected() {
+fn malformed_protobuf_is_rejected() {
     let decode = |bytes: &[u8]| decode_protobuf(Schema::global(), bytes, ("v1", "Pod"));
     assert_eq!(decode(b"{}"), Err(ProtobufError::Prefix));
     assert_eq!(decode(b"k8s\0\x12\x05ab"), Err(ProtobufError::Truncated));
@@ -143,13 +143,13 @@ fn garbage_is_rejected() {
 
 proptest! {
     #[test]
-    fn any_bytes_are_read_or_rejected(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn decoding_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let framed = [&PROTOBUF_MAGIC[..], &[0x12, bytes.len() as u8 | 0x80, (bytes.len() >> 7) as u8], &bytes].concat();
         let _ = decode_protobuf(Schema::global(), &framed, ("v1", "Pod"));
     }
 }
 
-/// A field that holds bytes.
+/// Encodes a length-delimited field.
 fn field(tag: u8, bytes: &[u8]) -> Vec<u8> {
     let (mut out, mut rest) = (vec![tag], bytes.len());
     while rest > 127 {
@@ -162,7 +162,7 @@ fn field(tag: u8, bytes: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn short_messages_do_not_make_large_or_deep_objects() {
+fn short_protobuf_messages_cannot_decode_to_large_or_deep_objects() {
     let decode = |object: &[u8], kind| {
         let bytes = [&PROTOBUF_MAGIC[..], &field(0x12, object)].concat();
         decode_protobuf(Schema::global(), &bytes, kind)
@@ -256,7 +256,7 @@ fn random(ty: Type, depth: u32, rng: &mut StdRng) -> Value {
 }
 
 #[test]
-fn every_type_comes_back_as_it_was() {
+fn every_type_round_trips_through_protobuf() {
     let schema = Schema::global();
     let mut rng = StdRng::seed_from_u64(17);
     // What has no numbers has no such form.
@@ -287,7 +287,7 @@ fn every_type_comes_back_as_it_was() {
 }
 
 #[test]
-fn what_does_not_fit_its_type_counts_as_absent() {
+fn values_of_the_wrong_type_are_encoded_as_absent() {
     let wrong = json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": [], "status": 5,
         "spec": {"containers": [7, {"name": 1, "ports": [{"containerPort": 1.5}, {"containerPort": 5_000_000_000_i64}]}],
@@ -308,7 +308,7 @@ fn what_does_not_fit_its_type_counts_as_absent() {
 }
 
 #[test]
-fn metadata_is_what_an_object_begins_with() {
+fn metadata_can_be_read_alone_from_an_encoded_object() {
     for (api_version, kind) in [
         ("v1", "ConfigMap"),
         ("example.com/v1", "Widget"),
@@ -335,7 +335,7 @@ fn metadata_is_what_an_object_begins_with() {
 }
 
 #[test]
-fn lists_and_events_stand_around_messages() {
+fn protobuf_lists_and_watch_events_frame_encoded_objects() {
     let item = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a"}});
     let item = ProtobufObject::encode(item.to_string().as_bytes()).expect("is JSON");
     let message = item.message();

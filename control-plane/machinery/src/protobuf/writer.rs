@@ -1,13 +1,13 @@
-//! Writes messages from their last byte to their first: whatever is within a message is there before its length, which
-//! stands in front. So nothing is measured beforehand, and nothing is moved.
+//! Writes protobuf messages backwards, from the last byte to the first. A message's content is then written before its length prefix, so
+//! nothing has to be measured in advance or moved.
 
-/// The bytes so far, at the end of a buffer that grows to the front.
+/// A protobuf writer whose buffer fills from the end towards the front.
 pub(super) struct Writer {
     buffer: Vec<u8>,
     start: usize,
 }
 
-/// Wire types.
+/// The protobuf wire type of varint fields.
 const VARINT: u64 = 0;
 const FIXED64: u64 = 1;
 const LENGTH: u64 = 2;
@@ -28,7 +28,7 @@ impl Writer {
         &self.buffer[self.start..]
     }
 
-    /// Puts bytes before those that are there.
+    /// Prepends bytes to the output.
     pub(super) fn put(&mut self, bytes: &[u8]) {
         if self.start < bytes.len() {
             self.grow(bytes.len());
@@ -54,7 +54,7 @@ impl Writer {
         self.varint(u64::from(number) << 3 | wire);
     }
 
-    /// A field that is a number or a flag.
+    /// Prepends a varint field, which holds a number or a boolean.
     pub(super) fn number(&mut self, number: u16, value: u64) {
         self.varint(value);
         self.tag(number, VARINT);
@@ -65,14 +65,14 @@ impl Writer {
         self.tag(number, FIXED64);
     }
 
-    /// A field that holds bytes.
+    /// Prepends a length-delimited field.
     pub(super) fn field(&mut self, number: u16, bytes: &[u8]) {
         let end = self.len();
         self.put(bytes);
         self.close(number, end);
     }
 
-    /// Makes a field of all that was put since there were `end` bytes.
+    /// Wraps everything written since the output had `end` bytes in a length-delimited field.
     pub(super) fn close(&mut self, number: u16, end: usize) {
         self.varint((self.len() - end) as u64);
         self.tag(number, LENGTH);
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_grow_to_the_front() {
+    fn writer_builds_messages_back_to_front() {
         let mut out = Writer::with_capacity(3);
         out.number(2, u64::MAX);
         out.field(1, b"text");

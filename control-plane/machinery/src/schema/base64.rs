@@ -2,8 +2,8 @@
 //!
 //! It is here so that byte fields are checked in place, without decoding megabytes of secrets into a buffer.
 
-/// The position of the first byte that is not base64, as Go's decoder reports it; otherwise whether the text holds
-/// line breaks, which the decoder skips and the encoder would not write.
+/// Validates base64 text. Returns whether it contains line breaks, which Go's decoder skips and its encoder would not write. The error is
+/// the position of the first invalid byte, as Go's decoder reports it.
 pub(super) fn check(text: &str) -> Result<bool, usize> {
     // Without a branch for each byte, so that the compiler uses vector instructions.
     let is_digit = |byte: u8| {
@@ -41,7 +41,7 @@ mod tests {
     use super::{check, check_each};
 
     #[test]
-    fn positions() {
+    fn base64_check_reports_the_position_of_the_first_invalid_byte() {
         for (text, expect) in [
             ("", Ok(false)),
             ("YQ==", Ok(false)),
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_are_checked_like_single_bytes() {
+    fn blockwise_base64_check_agrees_with_the_bytewise_check() {
         for other in '\0'..='\u{ff}' {
             for before in 0..132 {
                 for after in [0, 1, 2, 3, 64, 65] {

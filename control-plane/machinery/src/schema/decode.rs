@@ -23,17 +23,17 @@ use crate::status::{MAX_PATH_BYTES, shown};
 use scalar::GoType;
 pub use scalar::value_name;
 
-/// Empty fields that one object may get because Go always writes them. Real objects get some per container or endpoint; a
-/// list of `{}` would grow two hundred times.
+/// The maximum number of empty fields added to one object because Go always writes them. Real objects get a few per container or endpoint,
+/// but a list of `{}` would grow two hundred times.
 const MAX_ADDED_FIELDS: usize = 50_000;
 
-/// What an object stands for.
+/// Whether a decoded value is a complete object or a partial one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
-    /// The whole object: nulls and empty optional fields go, zero values that Go always writes are added, so that equal
-    /// objects have equal values (`resources: {}`, no `hostNetwork: false`).
+    /// A whole object. Nulls and empty optional fields are removed, and zero values that Go always writes are added, so that equal objects
+    /// have equal values (`resources: {}`, no `hostNetwork: false`).
     Complete,
-    /// Part of an object (an apply configuration): what is stated stays stated, nulls and zero values included.
+    /// A part of an object (an apply configuration). Every field that it sets is kept, including nulls and zero values.
     Partial,
 }
 
@@ -54,10 +54,11 @@ pub fn decode(
     decode_reporting_empty(schema, id, value, form, &mut Vec::new())
 }
 
-/// As [`decode`]; reports also which empty lists and maps went.
+/// Like [`decode`], but also records in `empty` the empty lists and maps that were removed.
 ///
 /// # Errors
-/// As there.
+///
+/// Fails like [`decode`].
 pub fn decode_reporting_empty(
     schema: &Schema,
     id: TypeId,
@@ -83,11 +84,11 @@ pub fn decode_reporting_empty(
 struct Decoder<'s> {
     schema: &'s Schema,
     form: Form,
-    /// Paths relative to the subtree that is being decoded; they grow on the way out.
+    /// The paths of unknown fields, relative to the subtree being decoded. Parents prefix them as the recursion returns.
     unknown: Vec<String>,
-    /// The same of empty lists and maps.
+    /// The empty lists and maps that were removed, with paths relative to the subtree being decoded.
     empty: &'s mut Vec<EmptyField>,
-    /// Fields that the object got so far.
+    /// The number of zero-valued fields added to the object so far.
     added: usize,
 }
 
@@ -160,7 +161,7 @@ impl<'s> Decoder<'s> {
         }
     }
 
-    /// Decodes a field's value; whether to keep the field.
+    /// Decodes a field's value and returns whether to keep the field.
     fn field(&mut self, field: &Field, value: &mut Value) -> Result<bool, DecodeError> {
         if value.is_null() {
             return Ok(self.form == Form::Partial);
@@ -211,7 +212,7 @@ impl<'s> Decoder<'s> {
         Ok(())
     }
 
-    /// A null element is the zero value of the element's type.
+    /// Replaces a null element with the zero value of its type.
     fn null(&mut self, ty: Type, value: &mut Value) -> Result<(), DecodeError> {
         if self.form == Form::Complete {
             *value = zero(self.schema, ty);
@@ -243,7 +244,7 @@ impl<'s> Decoder<'s> {
         }
     }
 
-    /// Puts a step before the paths that came since there were so many unknown and empty fields.
+    /// Prepends `step` to the paths recorded since the lists of unknown and empty fields had the given lengths.
     fn within(&mut self, (unknown, empty): (usize, usize), step: impl FnOnce() -> Step) {
         let (unknown, empty) = (&mut self.unknown[unknown..], &mut self.empty[empty..]);
         if unknown.is_empty() && empty.is_empty() {

@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn declared_defaults_only() {
+    fn only_declared_defaults_are_applied() {
         check(
             ("", "v1", "Service"),
             json!({"spec": {"ports": [{"port": 80}, {"port": 53, "protocol": "UDP"}]}}),

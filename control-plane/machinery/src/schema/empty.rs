@@ -1,27 +1,27 @@
-//! Empty lists and maps that a client stated, and that no stored object has.
+//! Empty lists and maps that a client sent, which stored objects never have.
 //!
-//! Go's types distinguish `[]` from nothing until an object is stored, and upstream's rules and messages do so too
-//! (`Invalid value: []`). Objects here are without them from the beginning, so that equal objects have equal values; this is
-//! what went, to be put back while the rules look at the object.
+//! Go's types distinguish `[]` from nil until an object is stored, and so do upstream's rules and messages (`Invalid value: []`). Here
+//! decoding removes them at once, so that equal objects have equal values. This module records what was removed, so that it can be put back
+//! while the rules check the object.
 
 use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-/// Those that are remembered of one object: a rejection shows few.
+/// The maximum number of empty fields recorded for one object. A rejection shows only a few.
 pub(super) const MAX_EMPTY_FIELDS: usize = 100;
 
-/// Where an empty list or map stood.
+/// The location of an empty list or map that decoding removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EmptyField {
-    /// The innermost step first: it grows on the way out.
+    /// The path to the field, the innermost step first, because it is built as the recursion returns.
     path: Vec<Step>,
     is_list: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Shared by all fields below it: a key of a map may be long.
+    /// A field name or map key. It is shared by all paths below it, because a map key may be long.
     Name(Arc<str>),
     Index(usize),
 }
@@ -48,7 +48,8 @@ impl EmptyField {
         Some((holder?.as_object_mut()?, &**last))
     }
 
-    /// Puts it back where nothing else came. In a change only where there was something before: else nothing changed.
+    /// Restores the empty list or map if the field is still unset. In an update it does so only if the field had a value in `old`, because
+    /// otherwise nothing changed.
     pub fn put_back(&self, object: &mut Value, old: Option<&Value>) {
         if old.is_some_and(|old| !self.is_filled(old)) {
             return;
@@ -65,7 +66,7 @@ impl EmptyField {
         }
     }
 
-    /// Takes it out again where it is still empty.
+    /// Removes the restored list or map again if it is still empty.
     pub fn take_out(&self, object: &mut Value) {
         if let Some((map, name)) = self.holder(object)
             && map.get(name).is_some_and(is_empty)
@@ -99,7 +100,7 @@ mod tests {
     use crate::schema::{Form, Schema, decode_reporting_empty};
 
     #[test]
-    fn what_a_client_stated_comes_back_for_the_rules() {
+    fn empty_fields_sent_by_a_client_are_restored_for_validation() {
         let schema = Schema::global();
         let id = schema.kind("", "v1", "Pod").expect("a kind");
         let mut object = json!({"metadata": {"labels": {}}, "spec": {"volumes": [], "containers": [

@@ -18,7 +18,7 @@ pub use order::in_document_order;
 use crate::nesting::MAX_VALUES;
 use crate::status::{MAX_PATH_BYTES, shown};
 
-/// Duplicate or unknown fields that are reported of one document, as upstream's decoder keeps them.
+/// The maximum number of duplicate or unknown fields reported for one document, as in upstream's decoder.
 pub(super) const MAX_STRICT_ERRORS: usize = 100;
 
 /// A parsed document.
@@ -29,7 +29,7 @@ pub struct ParsedJson {
     pub duplicates: Vec<String>,
 }
 
-/// The document is not JSON; the text is what Go's parser says.
+/// The error for a document that is not valid JSON, with the message of Go's parser.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct SyntaxError(pub String);
@@ -76,16 +76,16 @@ fn parse(text: &str, most_values: usize) -> Result<ParsedJson, serde_json::Error
     })
 }
 
-/// A map is made once so many of its members are read, or all: most never have to grow.
+/// The number of members that are buffered before a map is allocated, so that most maps never have to grow.
 const INITIAL_MEMBERS: usize = 16;
 
-/// Builds a value.
+/// The state for building a JSON value while recording duplicate fields.
 struct Builder {
-    /// Paths are put together only on the way out of a subtree that has some.
+    /// The paths of duplicate fields. A path is assembled only when the parser leaves a subtree that has duplicates.
     duplicates: Vec<String>,
-    /// Values that may still follow.
+    /// The number of values that the document may still contain.
     left: usize,
-    /// Members of the maps that are not made yet, those of the innermost last.
+    /// The buffered members of the maps that are not allocated yet, those of the innermost map last.
     members: Vec<(String, Value)>,
 }
 
@@ -106,7 +106,7 @@ impl Builder {
         Ok(Some((key, value)))
     }
 
-    /// Notes a key that its map has already. The duplicates of that map begin at `first`.
+    /// Records a duplicate key. The duplicates of its map begin at index `first`.
     fn repeated(&mut self, key: &str, first: usize) {
         if self.duplicates.len() < MAX_STRICT_ERRORS {
             let path = shown(key, MAX_PATH_BYTES);
@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn finds_duplicates() {
+    fn parser_reports_duplicate_fields() {
         for (text, expect) in [
             (r#"{"a":1,"b":{"a":2}}"#, vec![]),
             (

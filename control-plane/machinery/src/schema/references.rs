@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use super::{Definition, Field, Schema, Type, TypeId};
 
-/// A kind of object that others name.
+/// A kind of object that other objects refer to by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Referent {
     Secret,
@@ -17,7 +17,7 @@ pub enum Referent {
     ResourceClaim,
 }
 
-/// How fields call what they name; the first that fits counts.
+/// The words that mark a field as a reference, each with the kind that it refers to. The first match wins.
 const FIELD_NAMES: [(&str, Referent); 6] = [
     ("secret", Referent::Secret),
     ("configMap", Referent::ConfigMap),
@@ -26,9 +26,10 @@ const FIELD_NAMES: [(&str, Referent); 6] = [
     ("persistentVolumeClaim", Referent::PersistentVolumeClaim),
     ("claim", Referent::PersistentVolumeClaim),
 ];
-/// Types that name any kind of object: the field that holds one says which.
+/// The reference types that can refer to any kind of object. The name of the field that holds one determines the kind.
 const PLAIN_REFERENCES: [&str; 2] = ["LocalObjectReference", "ObjectReference"];
-/// Names that open nothing: what a claim was used for is recorded here, by whoever may write a pod's status.
+/// The types whose names are not treated as references, and so grant no access. They record what a claim was used for, and anyone who may
+/// write a pod's status can set them.
 const REPORTS: [&str; 1] = ["NodeAllocatableResourceClaimStatus"];
 
 /// The fields of one type by which its objects name objects of one kind.
@@ -39,11 +40,11 @@ pub struct References(Box<[Step]>);
 #[derive(Debug)]
 struct Step {
     field: &'static str,
-    /// Beside a name: the field that holds the namespace.
+    /// The sibling field that holds the namespace of the referenced object, if there is one.
     namespace: Option<&'static str>,
-    /// Whether the field is a map, whose keys are no fields.
+    /// Whether the field is a map, whose keys are not field names.
     is_map: bool,
-    /// Sorted by field; none where the field itself is the name.
+    /// The steps below this field, sorted by field name. Empty if the field itself holds the name.
     below: Box<[Step]>,
 }
 
@@ -51,12 +52,12 @@ struct Step {
 #[derive(Clone, Copy, Debug)]
 pub struct Reference<'a, 't> {
     pub name: &'a str,
-    /// Empty where the field says none.
+    /// The namespace of the referenced object, or empty if the reference has none.
     pub namespace: &'a str,
     last_step: Option<&'t PathStep<'a, 't>>,
 }
 
-/// The path to a name: a field, and the value (of a list, the element) that was looked into.
+/// One step of the path to a reference: a field and its value, or for a list the element that was visited.
 #[derive(Debug)]
 struct PathStep<'a, 't> {
     field: &'static str,
@@ -65,7 +66,7 @@ struct PathStep<'a, 't> {
 }
 
 impl<'a> Reference<'a, '_> {
-    /// The fields that lead to the name, innermost first, each with the value (of a list, the element) below it.
+    /// Returns the fields that lead to the reference, the innermost first, each with its value (for a list, the visited element).
     pub fn path_steps(&self) -> impl Iterator<Item = (&'static str, &'a Value)> {
         std::iter::successors(self.last_step, |last_step| last_step.parent)
             .map(|p| (p.field, p.value))
@@ -78,7 +79,7 @@ impl References {
         Self(steps(schema, root, "", referent, &mut Vec::new()))
     }
 
-    /// Whether `chosen` takes one of the names in `object`; it is asked until it does.
+    /// Returns whether `chosen` accepts any reference in `object`. Stops at the first one that it accepts.
     pub fn any<'a>(
         &self,
         object: &'a Value,
@@ -89,7 +90,7 @@ impl References {
             .is_some_and(|fields| look_into(&self.0, fields, None, chosen))
     }
 
-    /// Where names stand, as `spec.volumes.secret.secretName`.
+    /// Returns the paths of the fields that hold references, such as `spec.volumes.secret.secretName`.
     pub fn paths(&self) -> Vec<String> {
         fn add(steps: &[Step], parent: &str, paths: &mut Vec<String>) {
             for step in steps {
@@ -158,7 +159,8 @@ fn visit_field<'a>(
     }
 }
 
-/// `through` is the field that holds the type; `open` are the types around it, none of which is looked into again.
+/// Finds the fields of `ty` that lead to references. `through` is the field that holds the type, and `open` lists the enclosing types,
+/// which are not entered again.
 fn steps(
     schema: &'static Schema,
     ty: TypeId,
@@ -192,7 +194,7 @@ fn steps(
     steps
 }
 
-/// What a field of text names.
+/// Returns the kind of object that a string field refers to, if any.
 fn names(definition: &Definition, through: &str, field: &Field) -> Option<Referent> {
     let holder = definition.short_name();
     if field.ty != Type::String || REPORTS.contains(&holder) {
@@ -209,7 +211,7 @@ fn names(definition: &Definition, through: &str, field: &Field) -> Option<Refere
     word.map(|(_, referent)| *referent)
 }
 
-/// Whether a type is called after a word and says more than that.
+/// Returns whether the type name begins with `word`, ignoring case, and is longer than it.
 fn begins_with(name: &str, word: &str) -> bool {
     name.len() > word.len()
         && name
@@ -240,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_where_upstreams_visitors_look() {
+    fn reference_fields_match_those_of_upstream_visitors() {
         let check = |kind: &str, referent: Referent, expect: &[&str]| {
             let mut expect = expect.to_vec();
             expect.sort_unstable();
@@ -307,7 +309,7 @@ mod tests {
         check("PersistentVolume", Referent::Secret, &secrets);
     }
 
-    /// Fields that speak of such objects and name none.
+    /// The fields whose name or description suggests a reference, but that hold none.
     const NAME_NONE: [(&str, &str); 24] = [
         ("AzureFilePersistentVolumeSource", "secretNamespace"),
         ("CephFSPersistentVolumeSource", "secretFile"),
@@ -340,7 +342,7 @@ mod tests {
         ("SecretReference", "namespace"),
     ];
 
-    /// All fields of the roots, each with its description.
+    /// Returns all fields reachable from the root types, each with its description.
     fn fields() -> BTreeSet<(&'static str, &'static str, String)> {
         let schema = Schema::global();
         let mut text = String::new();
@@ -372,7 +374,7 @@ mod tests {
         fields
     }
 
-    /// The fields that visits go through.
+    /// Returns the fields that the reference visitors traverse.
     fn visited() -> BTreeSet<(&'static str, &'static str)> {
         fn add(ty: TypeId, steps: &[Step], all: &mut BTreeSet<(&'static str, &'static str)>) {
             let schema = Schema::global();
@@ -395,7 +397,7 @@ mod tests {
         all
     }
 
-    /// Whether a field's name, or the first message about it, says that it names an object of these kinds.
+    /// Returns whether a field's name or description suggests that it refers to a Secret, ConfigMap, service account or claim.
     fn says_so(name: &str, description: &str) -> bool {
         const KINDS: [&str; 5] = [
             "secret",
@@ -421,7 +423,7 @@ mod tests {
         })
     }
 
-    /// Those that say that they name an object, and are neither visited nor listed.
+    /// Returns the fields that look like references, but are neither visited nor listed in `NAME_NONE`.
     fn forgotten(
         fields: &BTreeSet<(&'static str, &'static str, String)>,
         visited: &BTreeSet<(&'static str, &'static str)>,
@@ -436,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn no_field_that_names_an_object_is_forgotten() {
+    fn every_field_that_refers_to_an_object_is_visited() {
         let (mut fields, mut visited) = (fields(), visited());
         let found = forgotten(&fields, &visited);
         assert_eq!(found, [""; 0], "visit them, or list them in NAME_NONE");

@@ -67,7 +67,7 @@ impl Builder {
         schema
     }
 
-    /// Gives the fields read so far to the last definition.
+    /// Assigns the fields parsed so far to the last definition.
     fn close(&mut self) {
         if let Some(last) = self.definitions.last_mut() {
             last.fields = std::mem::take(&mut self.fields).into();
@@ -212,7 +212,7 @@ impl Builder {
     }
 }
 
-/// Marks every definition from which a declared default can be reached; types refer to each other in circles.
+/// Marks every definition from which a declared default can be reached. References between types may form cycles.
 fn mark_defaults(schema: &mut Schema) {
     let mut changed = true;
     while changed {
@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn knows_kinds_and_walks_to_fields() {
+    fn schema_table_resolves_kinds_and_field_paths() {
         let schema = Schema::global();
         let deployment = schema
             .kind("apps", "v1", "Deployment")

@@ -7,10 +7,10 @@ use jiff::civil::{Date, Time};
 use jiff::tz::Offset;
 
 const LAYOUT: &str = "2006-01-02T15:04:05Z07:00";
-/// Of `metav1.MicroTime`, which has exactly six digits of a second.
+/// Go's time layout for `metav1.MicroTime`, which has exactly six fractional digits.
 const MICRO_LAYOUT: &str = "2006-01-02T15:04:05.000000Z07:00";
 
-/// Why a text is no time; the texts are those of Go's parser.
+/// The reason why a string is not a valid time. The messages are those of Go's parser.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TimeError {
     #[error("parsing time {value:?} as \"{layout}\": cannot parse {rest:?} as \"{element}\"")]
@@ -31,7 +31,7 @@ pub fn parse_time(value: &str) -> Result<Timestamp, TimeError> {
     Parser::new(value, LAYOUT).parse()
 }
 
-/// The form of `metav1.Time`: UTC, whole seconds. `None` if the text has that form already.
+/// Normalizes a time to the form of `metav1.Time`: UTC, whole seconds. Returns `None` if it already has that form.
 pub(super) fn canonical_seconds(text: &str) -> Result<Option<String>, TimeError> {
     let time = parse_time(text)?;
     if text.len() == 20 && text.ends_with('Z') {
@@ -41,7 +41,7 @@ pub(super) fn canonical_seconds(text: &str) -> Result<Option<String>, TimeError>
     Ok(Some(civil.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()))
 }
 
-/// The form of `metav1.MicroTime`: UTC, six digits. `None` if the text has that form already.
+/// Normalizes a time to the form of `metav1.MicroTime`: UTC, six fractional digits. Returns `None` if it already has that form.
 pub(super) fn canonical_micros(text: &str) -> Result<Option<String>, TimeError> {
     let time = Parser::new(text, MICRO_LAYOUT).parse()?;
     if text.as_bytes()[19] == b'.' && text.len() == 27 && text.ends_with('Z') {
@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn normalises_to_utc() {
+    fn times_are_normalised_to_utc() {
         for (text, seconds) in [
             ("2026-01-02T03:04:05Z", None),
             (

@@ -28,7 +28,7 @@ pub(super) fn zero(schema: &Schema, ty: Type) -> Value {
 }
 
 impl Schema {
-    /// What Go's encoder writes for a field of a definition that nobody set, if anything.
+    /// Returns the value that Go's encoder writes for an unset field of a definition, if it writes one.
     pub fn unset(&self, id: TypeId, field: &str) -> Option<Value> {
         let definition = self.definition(id);
         let mut always = definition.always_encoded.iter();
@@ -45,7 +45,7 @@ fn unset(schema: &Schema, field: &Field) -> Value {
     }
 }
 
-/// Makes every empty list what Go's protobuf makes of it: nothing, or `null` where the field is always written.
+/// Removes every empty list, as a round trip through Go's protobuf does. A field that is always written becomes `null`.
 pub fn forget_empty_lists(schema: &Schema, id: TypeId, object: &mut Value) {
     // Few objects have any: those that have none are not walked by their type.
     if has_empty_list(object) {
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_object_has_what_go_writes() {
+    fn new_object_has_the_zero_fields_that_go_always_writes() {
         let schema = Schema::global();
         for (group, version, kind, field, expected) in [
             ("", "v1", "ResourceQuota", "status", Some(json!({}))),
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_lists_do_not_last() {
+    fn empty_lists_are_removed_or_become_null() {
         let schema = Schema::global();
         let group = "rbac.authorization.k8s.io";
         let id = schema.kind(group, "v1", "ClusterRole").expect("a kind");

@@ -28,10 +28,11 @@ pub struct FieldSelector {
 }
 
 impl FieldSelector {
-    /// From a query string.
+    /// Parses a field selector from a query string.
     ///
     /// # Errors
-    /// Upstream's message about what cannot be understood.
+    ///
+    /// Returns upstream's message if the selector is malformed.
     pub fn parse(text: &str) -> Result<FieldSelector, SelectorError> {
         let mut terms = Vec::new();
         for part in split_terms(text) {
@@ -60,7 +61,7 @@ impl FieldSelector {
         self.terms.is_empty()
     }
 
-    /// The one value that `label` must have, if the selector says so: lists by name read a single object.
+    /// Returns the value that the selector requires `label` to equal, if any. It lets a list by name read a single object.
     pub fn required_value(&self, label: &str) -> Option<&str> {
         self.terms
             .iter()
@@ -217,7 +218,7 @@ mod tests {
     use crate::kind::KindTable;
 
     #[test]
-    fn terms_are_parsed() {
+    fn field_selector_terms_are_parsed() {
         let selector = FieldSelector::parse(r"b!=2,a=1\,x,c==").expect("valid");
         let terms: Vec<_> = selector
             .terms()
@@ -237,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_matched() {
+    fn field_selector_matches_objects() {
         let table = KindTable::builtin();
         let pod = json!({"metadata": {"name": "web", "namespace": "prod"}, "spec": {"nodeName": "n1"}, "status": {}});
         for (selector, expected) in [

@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use super::{Operator, Requirement, SelectorError, label_parser};
 use crate::status::go_quote;
 
-/// Labels in any form that a value can be looked up in.
+/// A set of labels, in any representation, that can be looked up by key.
 pub trait LabelLookup {
     /// The value of the label `key`.
     fn label(&self, key: &str) -> Option<&str>;
@@ -76,18 +76,21 @@ impl LabelSelector {
         }
     }
 
-    /// From a query string such as `app=web,tier in (a,b),!old`.
+    /// Parses a label selector from a query string such as `app=web,tier in (a,b),!old`.
     ///
     /// # Errors
-    /// Upstream's message about the first thing that is wrong.
+    ///
+    /// Returns upstream's message for the first error.
     pub fn parse(text: &str) -> Result<LabelSelector, SelectorError> {
         Ok(Self::of(label_parser::parse(text)?))
     }
 
-    /// From a `LabelSelector` object (`matchLabels`, `matchExpressions`). `None` and null select nothing, `{}` everything.
+    /// Builds a selector from a `LabelSelector` object (`matchLabels`, `matchExpressions`). `None` and null select nothing, and `{}`
+    /// selects everything.
     ///
     /// # Errors
-    /// When an operator, a key or a value is malformed.
+    ///
+    /// Fails if an operator, a key or a value is malformed.
     pub fn from_object(selector: Option<&Value>) -> Result<LabelSelector, SelectorError> {
         let Some(selector) = selector.filter(|s| !s.is_null()) else {
             return Ok(Self::nothing());
@@ -127,10 +130,11 @@ impl LabelSelector {
         Ok(Self::of(requirements))
     }
 
-    /// From a plain map, as in Services and replication controllers. An absent or empty map selects nothing.
+    /// Builds a selector from a plain map, as in Services and replication controllers. An absent or empty map selects nothing.
     ///
     /// # Errors
-    /// When a key or a value is malformed.
+    ///
+    /// Fails if a key or a value is malformed.
     pub fn from_map(labels: Option<&Map<String, Value>>) -> Result<LabelSelector, SelectorError> {
         match labels {
             Some(labels) if !labels.is_empty() => Ok(Self::of(equalities(labels)?)),
@@ -156,7 +160,7 @@ impl LabelSelector {
         self.nothing
     }
 
-    /// The conditions, by key.
+    /// Returns the selector's requirements, sorted by key.
     pub fn requirements(&self) -> &[Requirement] {
         &self.requirements
     }
@@ -181,7 +185,7 @@ fn equalities(labels: &Map<String, Value>) -> Result<Vec<Requirement>, SelectorE
         .collect()
 }
 
-/// The query string that means the same.
+/// Formats the selector as the equivalent query string.
 impl fmt::Display for LabelSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (i, requirement) in self.requirements.iter().enumerate() {
@@ -208,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn strings_match_as_upstream() {
+    fn label_selector_strings_match_labels_as_upstream() {
         let labels = json!({"x": "foo", "y": "baz", "n": "5"});
         for (selector, expected) in [
             ("", true),
@@ -284,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_become_selectors() {
+    fn label_selector_objects_convert_to_selectors() {
         let selector = json!({
             "matchLabels": {"b": "1", "a": "2"},
             "matchExpressions": [{"key": "c", "operator": "NotIn", "values": ["z", "y"]}, {"key": "d", "operator": "Exists"}],

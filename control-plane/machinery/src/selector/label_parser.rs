@@ -26,7 +26,7 @@ enum Token {
 
 struct Lexer<'a> {
     text: &'a str,
-    /// The token ahead and its text.
+    /// The lookahead token and its text.
     ahead: (Token, &'a str),
 }
 
@@ -44,7 +44,7 @@ impl<'a> Lexer<'a> {
         lexer
     }
 
-    /// Gives the token ahead and reads the next one.
+    /// Returns the lookahead token and reads the next one.
     fn take(&mut self) -> (Token, &'a str) {
         let rest = self.text.trim_start_matches([' ', '\t', '\r', '\n']);
         let bytes = rest.as_bytes();

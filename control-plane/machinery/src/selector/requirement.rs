@@ -18,10 +18,11 @@ pub struct Requirement {
 }
 
 impl Requirement {
-    /// A requirement whose key, values and their number were checked.
+    /// Creates a requirement after validating its key, its values and their number.
     ///
     /// # Errors
-    /// All violations, in one of upstream's aggregate messages.
+    ///
+    /// Returns all violations in one of upstream's aggregate messages.
     pub fn new(
         key: String,
         operator: Operator,

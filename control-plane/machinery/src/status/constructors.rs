@@ -45,19 +45,19 @@ impl Status {
         self
     }
 
-    /// The same with a hint to try again after `seconds`.
+    /// Adds a hint to retry after `seconds`.
     pub fn with_retry_after(mut self, seconds: i32) -> Status {
         self.details.get_or_insert_default().retry_after_seconds = seconds;
         self
     }
 
-    /// The same with one more cause.
+    /// Adds a cause to the status.
     pub fn with_cause(mut self, cause: StatusCause) -> Status {
         self.details.get_or_insert_default().causes.push(cause);
         self
     }
 
-    /// The response to a delete that left nothing behind.
+    /// Builds the response to a delete that removed the object completely.
     pub fn success(group: &str, resource: &str, name: &str, uid: &str) -> Status {
         let mut status = Status::new(200, Reason::Unknown, "").about(group, resource, name);
         status.details.get_or_insert_default().uid = uid.to_owned();
@@ -74,7 +74,7 @@ impl Status {
         Status::new(404, Reason::NotFound, message).about(group, resource, name)
     }
 
-    /// 404: the path leads nowhere. Clients take it for a missing API.
+    /// 404: the URL path does not exist. Clients interpret it as a missing API.
     pub fn no_such_path() -> Status {
         let mut status = Status::new(
             404,
@@ -168,7 +168,7 @@ impl Status {
         Status::conflict(group, resource, name, reason)
     }
 
-    /// 409: server-side apply met fields that others own.
+    /// 409: server-side apply conflicts with fields that other managers own.
     pub fn apply_conflict(causes: Vec<StatusCause>, message: impl Into<String>) -> Status {
         let mut status = Status::new(409, Reason::Conflict, message);
         status.details = Some(Box::new(StatusDetails {
@@ -198,7 +198,8 @@ impl Status {
         Status::expired("The resourceVersion for the provided list is too old.")
     }
 
-    /// 410 for a continue token whose resourceVersion was compacted; `token` allows an inconsistent rest.
+    /// 410 for a continue token whose resourceVersion was compacted. `token` lets the client fetch the rest of the list without
+    /// consistency.
     pub fn continue_expired(token: Option<String>) -> Status {
         let start = "The provided continue parameter is too old to display a consistent list result. You can start a \
                      new list without the continue parameter";
@@ -281,7 +282,7 @@ impl Status {
         status
     }
 
-    /// 406: none of the `Accept`ed media types can be given.
+    /// 406: the server supports none of the media types in `Accept`.
     pub fn not_acceptable(accepted: &[&str]) -> Status {
         let message = format!(
             "only the following media types are accepted: {}",
@@ -308,18 +309,18 @@ impl Status {
         )
     }
 
-    /// 429: come back later.
+    /// 429: too many requests. The client should retry after the given seconds.
     pub fn too_many_requests(message: impl Into<String>, retry_after_seconds: i32) -> Status {
         Status::new(429, Reason::TooManyRequests, message).with_retry_after(retry_after_seconds)
     }
 
-    /// 504: not completed in time; it may still complete.
+    /// 504: the request timed out, but may still complete.
     pub fn timeout(message: &str, retry_after_seconds: i32) -> Status {
         Status::new(504, Reason::Timeout, format!("Timeout: {message}"))
             .with_retry_after(retry_after_seconds)
     }
 
-    /// 500, to be tried again: a passing failure of `operation`.
+    /// 500: `operation` failed temporarily and should be retried.
     pub fn server_timeout(
         group: &str,
         resource: &str,
@@ -349,7 +350,7 @@ impl Status {
         .with_cause(cause)
     }
 
-    /// 503: not able to serve now.
+    /// 503: the service is currently unavailable.
     pub fn service_unavailable(reason: impl Into<String>) -> Status {
         Status::new(503, Reason::ServiceUnavailable, reason)
     }
@@ -404,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn continue_token_travels() {
+    fn continue_token_of_a_status_round_trips_through_json() {
         let text = Status::continue_expired(Some("abc".into())).to_json();
         let back: Status = serde_json::from_slice(&text).expect("own output");
         assert_eq!(back.continue_token.as_deref(), Some("abc"));

@@ -1,6 +1,6 @@
-//! One field that is wrong, in upstream's types and words.
+//! A validation error of one field, with upstream's error types and messages.
 //!
-//! Validation gives lists of these; `Status::invalid` turns them into the 422 that a user reads. Knows no kind.
+//! Validation returns lists of these errors, and `Status::invalid` turns them into a 422 response. This module knows no kind.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/validation/field/errors.go`.
 
@@ -76,8 +76,8 @@ impl FieldErrorType {
     }
 }
 
-/// The text by which an error shows a value. It is made from a reference where the value is a whole list or object, so
-/// that nothing is copied for what is not shown.
+/// The text with which an error displays a rejected value. For a whole list or object it is built from a reference, so that the part that
+/// is not shown is never copied.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ShownValue(String);
 
@@ -139,7 +139,7 @@ impl From<Value> for ShownValue {
     }
 }
 
-/// One wrong field. `Display` gives `field: what: detail`.
+/// A validation error of one field. `Display` gives `field: type: detail`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FieldError {
     pub error_type: FieldErrorType,
@@ -147,7 +147,7 @@ pub struct FieldError {
     pub field: String,
     /// The rejected value as text; `None` leaves it out of the message.
     pub(super) shown: Option<String>,
-    /// More, for humans; may be empty.
+    /// A human-readable explanation, which may be empty.
     pub detail: String,
 }
 
@@ -170,18 +170,18 @@ impl FieldError {
         }
     }
 
-    /// Bytes that it takes in a response, roughly: what is said of every error counts, too.
+    /// Estimates the error's size in a response, in bytes, including a fixed overhead per error.
     pub(super) fn size(&self) -> usize {
         const FRAME: usize = 64;
         FRAME + self.field.len() + self.shown.as_ref().map_or(0, String::len) + self.detail.len()
     }
 
-    /// A value must be given.
+    /// Creates the error for a required value that is missing.
     pub fn required(field: &FieldPath<'_>, detail: impl Into<String>) -> Self {
         Self::new(FieldErrorType::Required, field, None, detail)
     }
 
-    /// The value is malformed or out of bounds.
+    /// Creates the error for a value that is malformed or out of bounds.
     pub fn invalid(
         field: &FieldPath<'_>,
         value: impl Into<ShownValue>,
@@ -190,7 +190,7 @@ impl FieldError {
         Self::new(FieldErrorType::Invalid, field, Some(value.into()), detail)
     }
 
-    /// The value has the wrong type.
+    /// Creates the error for a value of the wrong type.
     pub fn type_invalid(
         field: &FieldPath<'_>,
         value: impl Into<ShownValue>,
@@ -204,12 +204,12 @@ impl FieldError {
         )
     }
 
-    /// The field may not be changed once set.
+    /// Creates the error for a change to an immutable field.
     pub fn immutable(field: &FieldPath<'_>, value: impl Into<ShownValue>) -> Self {
         Self::invalid(field, value, "field is immutable")
     }
 
-    /// The value is none of an enumeration; `supported` in the order to be shown.
+    /// Creates the error for a value that is not one of `supported`, which the message lists in the given order.
     pub fn not_supported(
         field: &FieldPath<'_>,
         value: impl Into<ShownValue>,
@@ -229,22 +229,22 @@ impl FieldError {
         )
     }
 
-    /// The field may not be used under these conditions.
+    /// Creates the error for a field that may not be used under the current conditions.
     pub fn forbidden(field: &FieldPath<'_>, detail: impl Into<String>) -> Self {
         Self::new(FieldErrorType::Forbidden, field, None, detail)
     }
 
-    /// The value appears twice where it must be unique.
+    /// Creates the error for a value that appears twice where it must be unique.
     pub fn duplicate(field: &FieldPath<'_>, value: impl Into<ShownValue>) -> Self {
         Self::new(FieldErrorType::Duplicate, field, Some(value.into()), "")
     }
 
-    /// What the value names does not exist.
+    /// Creates the error for a value that refers to something that does not exist.
     pub fn not_found(field: &FieldPath<'_>, value: impl Into<ShownValue>) -> Self {
         Self::new(FieldErrorType::NotFound, field, Some(value.into()), "")
     }
 
-    /// The value has more than `max` bytes.
+    /// Creates the error for a value of more than `max` bytes.
     pub fn too_long(field: &FieldPath<'_>, max: usize) -> Self {
         let bytes = if max == 1 { "byte" } else { "bytes" };
         Self::new(
@@ -255,7 +255,7 @@ impl FieldError {
         )
     }
 
-    /// The list has more than `max` items.
+    /// Creates the error for a list of more than `max` items.
     pub fn too_many(field: &FieldPath<'_>, actual: usize, max: usize) -> Self {
         let items = if max == 1 { "item" } else { "items" };
         Self::new(
@@ -266,12 +266,12 @@ impl FieldError {
         )
     }
 
-    /// The check itself failed.
+    /// Creates the error for a failure of the validation itself.
     pub fn internal(field: &FieldPath<'_>, detail: impl Into<String>) -> Self {
         Self::new(FieldErrorType::Internal, field, None, detail)
     }
 
-    /// The same without the rejected value, for values that would say too much.
+    /// Omits the rejected value from the message, for values that would reveal too much.
     #[must_use]
     pub fn without_value(mut self) -> Self {
         self.shown = None;
@@ -301,7 +301,7 @@ impl fmt::Display for FieldError {
 
 impl std::error::Error for FieldError {}
 
-/// All messages as one: a single one as it is, several as `[a, b]`, each said once.
+/// Joins the errors' messages into one, without duplicates: a single message as it is, several as `[a, b]`.
 pub fn aggregate_message(errors: &[FieldError]) -> String {
     let messages: IndexSet<String> = errors.iter().map(ToString::to_string).collect();
     let messages: Vec<String> = messages.into_iter().collect();
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn aggregate_says_each_once() {
+    fn aggregate_message_drops_duplicates() {
         let path = FieldPath::root("a");
         let error = FieldError::required(&path, "");
         assert_eq!(

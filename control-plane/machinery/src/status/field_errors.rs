@@ -1,12 +1,12 @@
-//! All that is wrong with one object, as far as a response reports it.
+//! The validation errors of one object, up to the size that a response reports.
 //!
-//! It is here because an object as large as a request can have an error for every few bytes, each with a long message.
+//! The limit is needed because an object as large as a request can have an error for every few bytes, each with a long message.
 
 use std::ops::Deref;
 
 use super::{FieldError, FieldErrorType};
 
-/// Bytes of errors that are kept: some hundreds of them, more than anybody reads. The response holds each twice.
+/// The total size of the errors that are kept, which is enough for some hundreds. The response contains each error twice.
 const MAX_REPORTED_BYTES: usize = 256 * 1024;
 
 /// A list of errors that stops growing when it is long enough; its last entry then says that there are more.
@@ -22,7 +22,7 @@ impl FieldErrors {
         FieldErrors::default()
     }
 
-    /// Whether further errors are not kept, so that nobody need look for them.
+    /// Returns whether the list has reached its limit, so that validation can stop looking for errors.
     pub fn is_full(&self) -> bool {
         self.bytes >= MAX_REPORTED_BYTES
     }
@@ -68,7 +68,7 @@ mod tests {
     use crate::status::{FieldPath, Status};
 
     #[test]
-    fn the_last_one_says_that_there_are_more() {
+    fn last_entry_of_a_full_error_list_says_that_there_are_more() {
         let path = FieldPath::root("spec");
         let mut errors = FieldErrors::new();
         errors

@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-/// A step below a parent, or a root. Printed only when an error is made.
+/// The path to a field in an error message, as one step that borrows its parent. It is formatted only when an error is created.
 #[derive(Debug, Clone, Copy)]
 pub struct FieldPath<'a> {
     parent: Option<&'a FieldPath<'a>>,
@@ -21,7 +21,7 @@ enum Step<'a> {
 }
 
 impl<'a> FieldPath<'a> {
-    /// A path that begins with `name`; the empty name is the object itself, below which names come without a dot.
+    /// Creates a path that begins with `name`. The empty name stands for the object itself, whose children print without a leading dot.
     pub const fn root(name: &'a str) -> FieldPath<'a> {
         FieldPath {
             parent: None,
@@ -29,7 +29,7 @@ impl<'a> FieldPath<'a> {
         }
     }
 
-    /// The field `name` of this one; `name` may hold dots.
+    /// Returns the path of the child field `name`, which may contain dots.
     pub const fn child(&'a self, name: &'a str) -> FieldPath<'a> {
         FieldPath {
             parent: Some(self),
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prints_as_upstream() {
+    fn field_paths_print_as_upstream() {
         let spec = FieldPath::root("spec");
         let list = spec.child("containers");
         let first = list.index(0);

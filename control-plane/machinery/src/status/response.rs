@@ -1,6 +1,6 @@
-//! The messages of a 403: who may not do what, where.
+//! The messages of 403 responses, which say what a user may not do and where.
 //!
-//! Kept apart from the constructors because it is about requests, not about objects.
+//! They are separate from the other `Status` constructors because they describe requests, not objects.
 
 use super::{Status, go_quote};
 
@@ -10,7 +10,7 @@ pub struct DeniedRequest<'a> {
     pub user: &'a str,
     pub verb: &'a str,
     pub group: &'a str,
-    /// Plural resource name; empty for a path that is no resource.
+    /// The plural resource name, or empty for a non-resource path.
     pub resource: &'a str,
     pub subresource: &'a str,
     pub namespace: &'a str,

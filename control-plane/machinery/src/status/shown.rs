@@ -1,12 +1,12 @@
-//! What messages show of names, paths and values: all of it where it is short, its beginning where it is not.
+//! Truncates long names, paths and values in error messages.
 //!
-//! It is here because one message may repeat a text that is as long as a request, and a response may hold many messages.
+//! One message may repeat a text that is as long as a request, and a response may hold many messages.
 
 use std::fmt::{self, Display, Write};
 
-/// Bytes that a message shows of one value or explanation. Whole objects of ordinary size fit.
+/// The maximum number of bytes that a message shows of one value or explanation. Whole objects of ordinary size fit.
 pub(crate) const MAX_SHOWN_BYTES: usize = 64 * 1024;
-/// Bytes that a message shows of a field's path. Names in it may be as long as a request.
+/// The maximum number of bytes that a message shows of a field's path, whose names may be as long as a request.
 pub(crate) const MAX_PATH_BYTES: usize = 1024;
 
 /// The text of `what`, or its first `max` bytes and `...`; no more than that is ever written.
@@ -46,7 +46,7 @@ mod tests {
     use super::shown;
 
     #[test]
-    fn shows_the_beginning_of_what_is_long() {
+    fn long_text_is_truncated_in_messages() {
         assert_eq!(shown("größe", 7), "größe");
         assert_eq!(shown("größe", 3), "gr...");
         let list = serde_json::json!(["a", "b", {"c": 1}]);

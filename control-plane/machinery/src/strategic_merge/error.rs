@@ -34,7 +34,7 @@ pub enum StrategicMergeError {
 }
 
 impl StrategicMergeError {
-    /// The HTTP status with which upstream responds: 400, 422, or 500 for what it does not classify.
+    /// Returns the HTTP status with which upstream responds: 400, 422, or 500 for errors that it does not classify.
     pub fn http_status(&self) -> u16 {
         match self {
             Self::PrimitiveList | Self::RetainKeys | Self::SetElementOrder => 400,
@@ -66,7 +66,7 @@ pub fn go_value(value: &Value) -> String {
     }
 }
 
-/// A value as messages show it: the beginning of one that is long.
+/// Formats a value for an error message, truncating it if it is long.
 pub(super) fn shown_value(value: &Value) -> String {
     shown(go_value(value), MAX_SHOWN_BYTES)
 }

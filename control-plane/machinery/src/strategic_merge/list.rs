@@ -9,7 +9,7 @@ use super::order::{self, Elements, Key};
 use super::{DIRECTIVE, MAX_MERGED_ELEMENTS, Merger, Object, StrategicMergeError};
 use crate::schema::{Field, Type};
 
-/// What a list holds; all its elements must be of one kind.
+/// The type of a list's elements, which must be the same for all of them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ElementKind {
     Scalar,
@@ -146,7 +146,7 @@ pub(super) fn element_kind(lists: &[&[Value]]) -> Result<Option<ElementKind>, St
     }))
 }
 
-/// Both lists without elements that came before.
+/// Concatenates two lists of scalars and drops duplicates, keeping the first occurrence.
 fn unique(original: Vec<Value>, patch: Vec<Value>) -> Vec<Value> {
     let mut seen = HashSet::new();
     let both = original.into_iter().chain(patch);
@@ -154,8 +154,8 @@ fn unique(original: Vec<Value>, patch: Vec<Value>) -> Vec<Value> {
         .collect()
 }
 
-/// Carries out the elements that are directives: `$patch: delete` removes the elements of that key, one
-/// `$patch: replace` anywhere makes the rest of the patch the whole list.
+/// Applies the patch elements that are directives. `$patch: delete` removes the elements with its merge key, and `$patch: replace` anywhere
+/// makes the rest of the patch the whole list.
 fn special_elements(
     mut original: Vec<Value>,
     patch: Vec<Value>,

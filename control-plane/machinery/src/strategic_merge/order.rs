@@ -1,5 +1,5 @@
-//! The order of merged lists: what the patch lists comes in the patch's order, what only the server has keeps its
-//! position among it as well as that can be done.
+//! The order of merged lists. Elements that the patch lists follow the patch's order, and elements that only the server has keep their
+//! positions among them as far as possible.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -31,7 +31,7 @@ pub(super) fn key(value: &Value) -> Option<Key> {
 /// The position of each key in a list that gives an order.
 pub(super) type Ranks = HashMap<Key, usize>;
 
-/// How the elements of a list are distinguished: by themselves or by a merge key.
+/// How the elements of a list are identified: by their own value or by a merge key.
 #[derive(Clone, Copy)]
 pub(super) struct Elements<'a> {
     merge_key: Option<&'a str>,
@@ -109,8 +109,8 @@ impl<'a> Elements<'a> {
     }
 }
 
-/// Sorts by rank; an element without one moves before all that precede it, and one with a rank before those without, as
-/// an insertion sort with upstream's comparison leaves them.
+/// Sorts by rank, with the result of an insertion sort that uses upstream's comparison. An element without a rank moves before all that
+/// precede it, and an element with a rank moves before those without.
 fn sort_by_rank(list: &mut Vec<(Option<usize>, Value)>) {
     if list.iter().all(|(rank, _)| rank.is_some()) {
         list.sort_by_key(|(rank, _)| *rank);
@@ -204,7 +204,7 @@ impl Merger<'_> {
 }
 
 impl Elements<'_> {
-    /// The patch's elements must appear in the order list, in that order.
+    /// Checks that the patch's elements appear in the `order` list, in the same order.
     fn check_order(self, patch: &[Value], order: &[Value]) -> Result<(), StrategicMergeError> {
         if patch.is_empty() || order.is_empty() {
             return Ok(());
@@ -251,7 +251,7 @@ mod tests {
 
     use super::*;
 
-    /// The order that upstream's comparison gives in a short list.
+    /// Sorts a short list with upstream's comparison, as the reference for the test.
     fn insertion_sort(list: &mut [(Option<usize>, Value)]) {
         let less = |left: Option<usize>, right: Option<usize>| match (left, right) {
             (Some(left), Some(right)) => left < right,

@@ -1,4 +1,4 @@
-//! Tables of original, patch and result, and properties that any patch must have.
+//! Tests of strategic merge patch: tables of original, patch and result, and properties that hold for any patch.
 
 use proptest::prelude::*;
 use serde_json::json;
@@ -127,7 +127,7 @@ fn order_of_server_only_elements_is_kept() {
 }
 
 #[test]
-fn lists_of_scalars() {
+fn lists_of_scalars_merge_as_ordered_sets() {
     let finalizers = |list: Value| json!({"metadata": list});
     for (original, patch, expect) in [
         (
@@ -155,7 +155,7 @@ fn lists_of_scalars() {
 }
 
 #[test]
-fn retain_keys_clears_the_others() {
+fn retain_keys_clears_the_unlisted_fields() {
     let deployment = |strategy: Value| json!({"spec": {"strategy": strategy}});
     let found = merge(
         "apps/v1/Deployment",
@@ -176,7 +176,7 @@ fn retain_keys_clears_the_others() {
 }
 
 #[test]
-fn errors_speak_as_upstream() {
+fn strategic_merge_errors_match_upstream() {
     let original = json!({"containers": [{"name": "a"}], "nodeSelector": {"a": "b"}});
     for (patch, expect) in [
         (

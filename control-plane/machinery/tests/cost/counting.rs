@@ -1,4 +1,4 @@
-//! An allocator that counts what the current thread holds, its peak, and all that it ever took.
+//! An allocator that counts the current thread's live bytes, their peak, and the total that it has allocated.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -52,12 +52,12 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-/// What a piece of work took from the allocator.
+/// The memory that a piece of work allocated.
 #[derive(Clone, Copy, Debug)]
 pub struct Memory {
     /// Most bytes held at once, beyond those held before.
     pub peak: usize,
-    /// Bytes taken altogether, given back or not: a measure of the work done.
+    /// The total bytes allocated, whether freed or not, as a measure of the work done.
     pub taken: usize,
 }
 

@@ -1,6 +1,7 @@
-//! Ways to make a small request cost much. Each gives a stored object and the document of a request about it.
+//! Documents designed to make a small request expensive. Each generator returns a stored object and a request's document for it.
 
-/// A code path by name, the size to begin with, and what it makes of a size.
+/// A generator of expensive documents: its name, its initial size, and a function from a size to the stored object and the request's
+/// document.
 pub type Document = (&'static str, usize, fn(usize) -> [String; 2]);
 
 pub const DOCUMENTS: &[Document] = &[

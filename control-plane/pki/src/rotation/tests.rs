@@ -1,4 +1,4 @@
-//! A change of the CA seen by all who trust the old one, the new one, or both.
+//! Tests of a CA rotation, as seen by clients that trust the old CA, the new CA, or both.
 
 use std::path::Path;
 
@@ -17,7 +17,7 @@ fn chain(pem: &str) -> Vec<Der> {
     found.expect("certificates")
 }
 
-/// Does the step on the files of `dir`, as a master that learns of it.
+/// Applies a rotation step to the files in `dir`, as a master does when it learns of the step.
 fn step(pki: &Pki, dir: &Path, what: Rotated, step: RotationStep) -> Result<(), String> {
     let mut held = RotatedFiles::new();
     for name in ROTATED_FILES {
@@ -56,7 +56,7 @@ fn is_client(trust: &ClientTrust, certificate: &str) -> bool {
 }
 
 #[test]
-fn everybody_believes_everybody_until_the_change_is_finished() {
+fn old_and_new_ca_are_both_trusted_until_the_rotation_finishes() {
     use RotationStep::{Begin, Finish, Revert};
     let directory = tempfile::tempdir().expect("directory");
     let dir = directory.path();
@@ -113,7 +113,7 @@ fn everybody_believes_everybody_until_the_change_is_finished() {
 }
 
 #[test]
-fn the_key_of_tokens_is_changed_back_and_forth() {
+fn service_account_key_rotation_can_be_begun_reverted_and_finished() {
     use RotationStep::{Begin, Finish, Revert};
     let directory = tempfile::tempdir().expect("directory");
     let dir = directory.path();
@@ -136,7 +136,7 @@ fn the_key_of_tokens_is_changed_back_and_forth() {
 }
 
 #[test]
-fn leaves_are_issued_again_and_cas_stay() {
+fn reissuing_replaces_leaf_certificates_and_keeps_the_cas() {
     let directory = tempfile::tempdir().expect("directory");
     let pki = pki(directory.path());
     let read = |name: &str| files::read(&directory.path().join(name)).expect("a file");

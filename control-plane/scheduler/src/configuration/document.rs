@@ -1,4 +1,4 @@
-//! The file as it is written.
+//! The scheduler's configuration file as it is deserialized, before validation.
 //!
 //! Upstream: `staging/src/k8s.io/kube-scheduler/config/v1`.
 
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::extenders::ExtenderDocument;
 
-/// The whole file.
+/// A deserialized `KubeSchedulerConfiguration` file.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Document {
@@ -32,7 +32,7 @@ pub struct Document {
 }
 
 impl Document {
-    /// Says of what is written that it has no effect.
+    /// Returns a warning for each field that is set but has no effect.
     pub fn warnings(&self) -> Vec<String> {
         let fields = [
             ("parallelism", &self.parallelism),
@@ -52,7 +52,7 @@ impl Document {
     }
 }
 
-/// One of `profiles`.
+/// One entry of `profiles` in the scheduler's configuration file.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct ProfileDocument {
@@ -64,10 +64,10 @@ pub struct ProfileDocument {
     pub plugin_config: Vec<PluginConfig>,
 }
 
-/// What is on and off, by extension point.
+/// The enabled and disabled plugins, by extension point.
 pub type PluginSets = BTreeMap<String, PluginSet>;
 
-/// What is on and off at one extension point.
+/// The plugins that are enabled and disabled at one extension point.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PluginSet {

@@ -19,7 +19,7 @@ use crate::spread::Constraint;
 
 type Errors = Vec<FieldError>;
 
-/// Reads the settings of one plugin into those of the profile.
+/// A function that parses one plugin's arguments into the profile's `Args`.
 type Read = fn(&Value, &FieldPath<'_>, &mut Args, &mut Errors);
 
 static TABLE: &[(&str, Read)] = &[
@@ -64,7 +64,7 @@ pub fn read(
     args
 }
 
-/// Settings in their own form; `apiVersion` and `kind` may stand there as well.
+/// Deserializes a plugin's arguments, ignoring `apiVersion` and `kind`.
 fn decode<T: DeserializeOwned + Default>(
     value: &Value,
     path: &FieldPath<'_>,

@@ -1,7 +1,7 @@
-//! Which plugins a profile has, and what their scores weigh.
+//! Determines the plugins of a profile and their score weights.
 //!
-//! As upstream: what is said for one extension point wins over `multiPoint`, and this over the default; to enable wins over
-//! to disable.
+//! As upstream, a setting for one extension point overrides `multiPoint`, which overrides the default. Enabling a plugin overrides
+//! disabling it.
 //!
 //! Upstream: `pkg/scheduler/apis/config/v1/default_plugins.go`.
 
@@ -32,14 +32,14 @@ const POINTS: &[&str] = &[
     "placementScore",
 ];
 
-/// Plugins that are part of the scheduler itself, with the point at which something must be enabled.
+/// The plugins that are built into the scheduler itself, each with the extension point that needs at least one enabled plugin.
 const BUILT_IN: &[(&str, &str)] = &[
     ("SchedulingGates", "preEnqueue"),
     ("PrioritySort", "queueSort"),
     ("DefaultBinder", "bind"),
 ];
 
-/// Upstream's other plugins.
+/// Further plugin names that upstream knows. This scheduler implements only some of them.
 const UPSTREAM_PLUGINS: &[&str] = &[
     "GangScheduling",
     "NodeDeclaredFeatures",
@@ -60,7 +60,7 @@ pub fn exists(name: &str) -> bool {
         || BUILT_IN.iter().any(|(built_in, _)| *built_in == name)
 }
 
-/// Whether it is a plugin of upstream that this scheduler lacks.
+/// Returns whether `name` is an upstream plugin that this scheduler does not implement.
 pub fn is_unimplemented(name: &str) -> bool {
     UPSTREAM_PLUGINS.contains(&name) && !exists(name)
 }
@@ -117,7 +117,7 @@ fn is_off(set: Option<&PluginSet>, name: &str) -> bool {
     })
 }
 
-/// What the plugin weighs at the point; none where it is off.
+/// Returns the plugin's weight at an extension point, or `None` if it is disabled there.
 fn weight(sets: &PluginSets, name: &str, point: &str, default: i64) -> Option<i64> {
     for set in [point, MULTI_POINT].iter().filter_map(|p| sets.get(*p)) {
         if let Some(plugin) = find(&set.enabled, name) {
@@ -130,7 +130,7 @@ fn weight(sets: &PluginSets, name: &str, point: &str, default: i64) -> Option<i6
     Some(default)
 }
 
-/// Whether the plugin may be enabled at the point by its name.
+/// Returns whether the plugin can be explicitly enabled at this extension point.
 fn extends(name: &str, point: &str) -> bool {
     match point {
         "filter" => FILTERS.iter().any(|row| row.name == name),
@@ -179,7 +179,7 @@ fn check_names(
     }
 }
 
-/// The plugin is none that anybody knows.
+/// Builds the error for an unknown plugin name, listing the supported plugins.
 pub fn unknown(path: &FieldPath<'_>, name: &str) -> FieldError {
     let mut known: Vec<&str> = FILTERS.iter().map(|row| row.name).collect();
     known.extend(SCORES.iter().map(|row| row.name));

@@ -1,4 +1,4 @@
-//! Files in, profiles or errors out.
+//! Tests that parse scheduler configuration files into profiles or errors.
 
 use super::*;
 use crate::args::Strategy;
@@ -11,7 +11,7 @@ fn parse(text: &str) -> Result<Configuration, String> {
 }
 
 #[test]
-fn plugins_are_switched_and_weighed() {
+fn configuration_enables_disables_and_weights_plugins() {
     let text = r"
 clientConnection: {kubeconfig: /etc/kubernetes/scheduler.conf}
 profiles:
@@ -58,7 +58,7 @@ profiles:
 }
 
 #[test]
-fn settings_of_plugins_reach_them() {
+fn plugin_arguments_reach_their_plugins() {
     let text = r"
 percentageOfNodesToScore: 30
 podInitialBackoffSeconds: 2
@@ -112,7 +112,7 @@ profiles:
 }
 
 #[test]
-fn errors_name_the_field_and_what_would_be_right() {
+fn configuration_errors_name_the_field_and_the_valid_values() {
     let check = |text: &str, expected: &[&str]| {
         let error = parse(text).unwrap_err();
         for part in expected {

@@ -1,7 +1,7 @@
 //! Finds devices for claims on one node. Pure.
 //!
-//! `candidates` lists, for each request, the devices that suit it taken alone; `search` finds the first combination of them
-//! that fits together; `result` writes that down as a claim's allocation.
+//! `candidates` lists the devices that satisfy each request on its own, `search` finds the first compatible combination of them, and
+//! `result` turns that combination into a claim's allocation.
 //!
 //! Upstream: `staging/src/k8s.io/dynamic-resource-allocation/structured`.
 
@@ -23,16 +23,17 @@ use crate::node_info::NodeInfo;
 use candidates::Candidates;
 pub use candidates::Wanted;
 
-/// Devices of one claim.
+/// The maximum number of devices in one claim.
 const CLAIM_LIMIT: usize = 32;
-/// Devices of one pod. The search recurses for each.
+/// The maximum number of devices for one pod. The search recurses once for each device.
 const POD_LIMIT: usize = 512;
-/// What a second of `filterTimeout` allows. Other pods wait for a decision, so this is far less than a second's work.
+/// The number of search steps allowed per second of `filterTimeout`. Other pods wait during the search, so this is far less than a second's
+/// work.
 const STEPS_PER_SECOND: f64 = 500_000.0;
-/// The clock is read once in so many steps.
+/// The number of search steps between two checks of the deadline.
 const STEPS_PER_CLOCK_READ: u64 = 4096;
 
-/// Why the search ended without an answer. The pod is not scheduled to any node then.
+/// The reason why the device search was aborted. The pod is then not scheduled to any node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AllocationError {
     #[error("timed out trying to allocate devices")]
@@ -66,8 +67,8 @@ pub enum AllocationError {
     PodTooLarge,
 }
 
-/// The work that is left for one pod, over all nodes. It is counted, so that the same cluster gives the same decision. The
-/// deadline ends work that the count underestimates.
+/// The remaining budget of search steps for one pod, across all nodes. Counting steps keeps decisions deterministic, and the deadline ends
+/// work that the count underestimates.
 #[derive(Debug)]
 pub struct Steps {
     left: Cell<u64>,
@@ -75,7 +76,7 @@ pub struct Steps {
 }
 
 impl Steps {
-    /// A timeout of zero sets no limit.
+    /// Creates the step budget for `timeout`. Zero means no limit.
     pub fn new(timeout: Duration) -> Self {
         let timeout = if timeout.is_zero() {
             Duration::MAX
@@ -105,13 +106,13 @@ impl Steps {
     }
 }
 
-/// What a search has found.
+/// The result of a device search on one node.
 #[derive(Debug)]
 pub enum Outcome {
-    /// One for each claim.
+    /// The search succeeded, with one allocation for each claim.
     Allocated(Vec<AllocationResult>),
     NoDevices,
-    /// Nor is there a combination, but a pool was left out that its driver must correct.
+    /// No combination was found, and an invalid pool, which its driver must correct, was skipped.
     InvalidPools,
 }
 
@@ -122,7 +123,7 @@ pub fn requests(claim: &ResourceClaim) -> &[DeviceRequest] {
         .unwrap_or_default()
 }
 
-/// Devices for all of the claims, or for none.
+/// Allocates devices on the node for all of the claims, or for none.
 pub fn allocate(
     devices: &Devices,
     node: &NodeInfo,

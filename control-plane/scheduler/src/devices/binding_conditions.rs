@@ -18,7 +18,7 @@ pub enum BindingState {
 }
 
 impl BindingState {
-    /// `timeout` counts from the allocation.
+    /// Determines the state of the claim's binding conditions. `timeout` counts from the time of the allocation.
     pub fn of(claim: &ResourceClaim, timeout: Duration, now: Timestamp) -> Self {
         let allocation = allocation(claim);
         let mut is_pending = false;

@@ -16,20 +16,20 @@ use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
 
 use super::usage::Usage;
 
-/// Lets the scheduler's own reservations and deallocations of one claim follow each other.
+/// The lock that serializes the scheduler's own reservations and deallocations of one claim.
 pub type WriteLock = Arc<tokio::sync::Mutex<()>>;
 
-/// The version of a claim on top of which an allocation was sent, if any.
+/// The resourceVersion of a claim against which an allocation write was sent, if one was sent.
 #[derive(Clone, Debug, Default)]
 pub struct Sent(Arc<AtomicU64>);
 
 impl Sent {
-    /// To be called before the request is made.
+    /// Records that an allocation is being sent against this version of the claim. Call it before making the request.
     pub fn on_top_of(&self, claim: &ResourceClaim) {
         self.0.store(version(claim), Ordering::SeqCst);
     }
 
-    /// The API has rejected the request for certain.
+    /// Records that the API server has definitely rejected the allocation write.
     pub fn rejected(&self) {
         self.0.store(0, Ordering::SeqCst);
     }
@@ -52,12 +52,12 @@ struct InFlight {
     sent: Sent,
 }
 
-/// See the module.
+/// The ResourceClaims as the informer shows them, together with the allocations that are in flight.
 #[derive(Debug, Default)]
 pub struct Claims {
     stored: BTreeMap<ObjectKey, (Arc<ResourceClaim>, WriteLock)>,
     in_flight: HashMap<ObjectKey, InFlight>,
-    /// Of both.
+    /// The device usage of both the stored and the in-flight allocations.
     pub usage: Usage,
 }
 
@@ -66,7 +66,7 @@ impl Claims {
         self.stored.get(key).map(|(claim, _)| claim)
     }
 
-    /// Those of the namespace whose names begin so.
+    /// Returns the claims in the namespace whose names begin with `prefix`.
     pub fn with_prefix(&self, namespace: &str, prefix: &str) -> Vec<&Arc<ResourceClaim>> {
         let from = self.stored.range(ObjectKey::new(namespace, prefix)..);
         let found =
@@ -79,7 +79,7 @@ impl Claims {
         stored.map(|(_, lock)| lock.clone()).unwrap_or_default()
     }
 
-    /// What the claim has, or is about to get.
+    /// Returns the claim's allocation, whether it is stored or in flight.
     pub fn held(&self, key: &ObjectKey) -> Option<&AllocationResult> {
         let in_flight = self.in_flight.get(key).map(|write| &write.allocation);
         in_flight.or_else(|| allocation(self.get(key)?))
@@ -114,7 +114,7 @@ impl Claims {
         self.end_flight(key);
     }
 
-    /// Nobody else gets these devices from now on.
+    /// Records an allocation as in flight, so that no other claim gets its devices.
     pub fn assume(&mut self, key: ObjectKey, pod_uid: &str, allocation: AllocationResult) -> Sent {
         self.end_flight(&key);
         self.usage.count(Some(&allocation), 1);
@@ -128,7 +128,7 @@ impl Claims {
         sent
     }
 
-    /// Nothing more will be sent for the pod: frees what cannot be committed any more.
+    /// Frees the pod's in-flight allocations that can no longer be committed. Call it when no more writes will be sent for the pod.
     pub fn release(&mut self, pod_uid: &str) {
         let own = self
             .in_flight
@@ -141,7 +141,8 @@ impl Claims {
         }
     }
 
-    /// Whether the stored claim shows what has become of the write.
+    /// Returns whether the stored claim is newer than the version that the allocation was sent against, so that the write's outcome is
+    /// known.
     fn is_settled(&self, key: &ObjectKey) -> bool {
         let sent = self
             .in_flight

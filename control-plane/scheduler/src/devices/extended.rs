@@ -13,13 +13,13 @@ use k8s_openapi::api::resource::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 const ANNOTATION: &str = "resource.kubernetes.io/extended-resource-claim";
-/// What the API server keeps of a `generateName`.
+/// The maximum length of a `generateName` that the API server keeps.
 const PREFIX_LIMIT: usize = 58;
 
-/// Which request serves which resource of which container.
+/// The mappings from each container's extended resources to the claim requests that serve them.
 pub type Mappings = Vec<ContainerExtendedResourceRequest>;
 
-/// How the names of the pod's claims for extended resources begin.
+/// Returns the name prefix of the pod's claims for extended resources.
 pub fn name_prefix(pod: &Pod) -> String {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let mut prefix = format!("{name}-extended-resources-");
@@ -36,7 +36,8 @@ pub fn is_claim_of(claim: &ResourceClaim, pod: &Pod) -> bool {
     annotation.is_some_and(|value| value == "true") && is_made_for(claim, pod)
 }
 
-/// The claim for these resources, each with its class. It has its name already: its devices are held under it.
+/// Builds the claim for the pod's extended resources, each given with its class. The name is generated here, because the devices are
+/// reserved under it.
 pub fn claim(pod: &Pod, resources: &[(&str, &str)]) -> (ResourceClaim, Mappings) {
     let (mut requests, mut mappings) = (Vec::new(), Vec::new());
     for (resource, class) in resources {
@@ -77,14 +78,14 @@ pub fn claim(pod: &Pod, resources: &[(&str, &str)]) -> (ResourceClaim, Mappings)
     (claim, mappings)
 }
 
-/// A container that asks for the resource.
+/// A container that requests an extended resource.
 struct Need<'a> {
-    /// Among the init containers and then the others.
+    /// The container's index, counting init containers first and then regular containers.
     index: usize,
     container: &'a Container,
-    /// It is an init container that ends before the next begins.
+    /// Whether the container is an init container that ends before the next one starts.
     ends_early: bool,
-    /// Of a request of its own.
+    /// The name that the container's own device request has, if it gets one.
     name: String,
     count: i64,
 }
@@ -116,8 +117,8 @@ fn needs<'a>(pod: &'a Pod, resource: &str) -> Vec<Need<'a>> {
     needs.collect()
 }
 
-/// Names and counts. An init container borrows the devices of the containers that start after it; for what these lack, all
-/// init containers share one more request.
+/// Returns the names and device counts of the requests for one extended resource. An init container reuses the devices of the containers
+/// that start after it. If those are too few, all init containers share one more request.
 fn requests_of(pod: &Pod, resource: &str, mappings: &mut Mappings) -> Vec<(String, i64)> {
     let (early, lasting): (Vec<_>, Vec<_>) =
         needs(pod, resource).into_iter().partition(|n| n.ends_early);
@@ -167,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn init_containers_borrow_from_those_that_start_later() {
+    fn init_containers_reuse_the_devices_of_containers_that_start_later() {
         let container = |name: &str, count: &str| json!({"name": name, "resources": {"requests": {"cpu": "1", "x/gpu": count}}});
         let mut sidecar = container("sidecar", "1");
         sidecar["restartPolicy"] = "Always".into();

@@ -16,17 +16,17 @@ use k8s_openapi::api::resource::v1::{
 use super::selectors::{Matches, Selectors};
 use crate::node_info::NodeInfo;
 
-/// Every class is also an extended resource of this name.
+/// The prefix of the implicit extended resource name that every DeviceClass has.
 const IMPLICIT_PREFIX: &str = "deviceclass.resource.kubernetes.io/";
 
-/// Driver and name.
+/// The identity of a resource pool: its driver and its name.
 pub type PoolId = (String, String);
 
-/// See the module.
+/// The devices that drivers publish in ResourceSlices, grouped into pools, and the DeviceClasses.
 #[derive(Debug, Default)]
 pub struct Inventory {
     pools: HashMap<PoolId, Pool>,
-    /// Pools and the number of their slices that name the node; under the empty name, those that name none.
+    /// For each node, its pools and the number of their slices that name the node. Slices that name no node are under the empty name.
     by_node: HashMap<String, BTreeMap<PoolId, usize>>,
     classes: HashMap<String, Arc<DeviceClass>>,
     by_extended_name: HashMap<String, Arc<DeviceClass>>,
@@ -42,7 +42,7 @@ pub struct Pool {
     state: OnceCell<PoolState>,
 }
 
-/// Only a complete pool is allocated from.
+/// The state of a resource pool. Devices are allocated only from complete pools.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PoolState {
     Complete {
@@ -50,7 +50,7 @@ pub enum PoolState {
     },
     /// The driver is still writing its slices.
     Incomplete,
-    /// Names stand twice, or devices consume counters that are not there.
+    /// The pool has duplicate names, or devices that consume counters that do not exist.
     Invalid,
 }
 
@@ -60,17 +60,17 @@ pub struct Slice {
     pub matches: Matches,
 }
 
-/// One device on offer.
+/// A device published in a ResourceSlice.
 #[derive(Clone, Copy)]
 pub struct Offer<'a> {
     pub pool: &'a Pool,
     pub slice: &'a Slice,
-    /// In the slice.
+    /// The device's index in its slice.
     pub index: usize,
     pub device: &'a Device,
 }
 
-/// From which nodes something can be used.
+/// The nodes from which a slice or device can be used.
 #[derive(Clone, Copy)]
 pub enum Reach<'a> {
     Node(&'a str),
@@ -203,7 +203,7 @@ impl Pool {
     }
 }
 
-/// The pool, the node (or nothing) and the name of a slice.
+/// Returns a slice's pool, its node name (empty if it has none) and its own name.
 fn place(slice: &ResourceSlice) -> (PoolId, String, String) {
     let spec = &slice.spec;
     (

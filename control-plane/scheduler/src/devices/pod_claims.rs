@@ -1,4 +1,4 @@
-//! The ResourceClaims of one pod: whether they can be used at all, and what they would get on a node.
+//! The ResourceClaims of one pod: whether they can be used at all, and which devices they would get on a node.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/dynamicresources/dynamicresources.go`.
 
@@ -22,27 +22,27 @@ use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
 
 pub const NOT_ON_NODE: &str = "resourceclaim not available on the node";
-/// Entries of `firstAvailable`.
+/// The maximum number of entries in `firstAvailable`.
 const ALTERNATIVES_LIMIT: i64 = 8;
 
-/// See the module.
+/// The ResourceClaims and device-backed extended resources of one pod, looked up once for all nodes.
 pub struct PodClaims<'a> {
     pod: &'a PodInfo,
     devices: &'a Devices,
-    /// Each once.
+    /// The pod's claims, without duplicates.
     pub claims: Vec<&'a Arc<ResourceClaim>>,
-    /// The extended resources that it asks for and that a class backs, with that class.
+    /// The extended resources that the pod requests and that a DeviceClass backs, each with that class.
     extended: Vec<(&'a str, &'a str)>,
 }
 
-/// What the claims that are not allocated get on a node.
+/// The allocations that a pod's unallocated claims would get on a node.
 pub struct Fit {
     pub allocations: Vec<(Arc<ResourceClaim>, AllocationResult)>,
-    /// Where given, the last of the claims is for extended resources, and still to be created.
+    /// The mappings of the pod's extended resources. If set, the last claim is the one for those resources, and has yet to be created.
     pub mappings: Option<Mappings>,
 }
 
-/// Why a node does not take the claims.
+/// The reason why a node cannot satisfy a pod's claims.
 pub enum Unfit {
     Rejected(&'static str),
     Failed(AllocationError),
@@ -54,7 +54,7 @@ impl From<AllocationError> for Unfit {
     }
 }
 
-/// Whether the claims that are made from templates for the pod are there.
+/// Returns whether all claims that are generated from templates for the pod exist.
 pub fn are_generated(pod: &PodInfo, devices: &Devices) -> bool {
     pod_claims(&pod.pod)
         .iter()
@@ -68,7 +68,7 @@ pub fn are_generated(pod: &PodInfo, devices: &Devices) -> bool {
         })
 }
 
-/// Whether what the claim has got, if anything, can be used from the node.
+/// Returns whether the claim's allocated devices, if it has any, can be used from the node.
 pub fn is_available_on(
     claim: &ResourceClaim,
     node: &NodeInfo,
@@ -88,7 +88,7 @@ fn being_allocated(key: &ObjectKey) -> Rejection {
 }
 
 impl<'a> PodClaims<'a> {
-    /// None for a pod that needs no devices.
+    /// Looks up the pod's claims. Returns `None` if the pod needs no devices.
     pub fn of(pod: &'a PodInfo, devices: &'a Devices) -> Result<Option<Self>, Rejection> {
         let entries = pod_claims(&pod.pod);
         if entries.is_empty() && pod.requests.others.is_empty() {
@@ -133,7 +133,8 @@ impl<'a> PodClaims<'a> {
         }
     }
 
-    /// A claim for the pod's extended resources from an attempt that did not end with a binding. It was made for one node.
+    /// Returns the claim for the pod's extended resources that is left from an earlier attempt that did not bind the pod. That claim was
+    /// allocated for one particular node.
     pub fn leftover(pod: &PodInfo, devices: &'a Devices) -> Option<&'a Arc<ResourceClaim>> {
         if pod.requests.others.is_empty() {
             return None;
@@ -234,7 +235,7 @@ impl<'a> PodClaims<'a> {
         }
     }
 
-    /// Whether nodes can differ in which alternatives they serve.
+    /// Returns whether any request has alternatives, so that nodes can differ in which of them they satisfy.
     pub fn have_preferences(&self) -> bool {
         let open = self
             .claims
@@ -246,7 +247,7 @@ impl<'a> PodClaims<'a> {
 }
 
 impl Fit {
-    /// The earlier the chosen alternatives stand in their lists, the higher.
+    /// Returns a score that is higher the earlier the chosen alternatives are in their `firstAvailable` lists.
     pub fn preference(&self) -> i64 {
         let of_claim = |(claim, allocation): &(Arc<ResourceClaim>, AllocationResult)| -> i64 {
             let is_chosen = |wanted: &Wanted<'_>| {

@@ -13,17 +13,17 @@ use super::allocator::Steps;
 use super::inventory::Offer;
 use super::usage::amount;
 
-/// Expressions that are remembered, as programs and by each slice. One more, and all are forgotten.
+/// The maximum number of cached expressions, both as compiled programs and in each slice's results. Exceeding it clears the cache.
 const EXPRESSIONS_LIMIT: usize = 64;
-/// What an evaluation costs besides the expression itself.
+/// The fixed cost, in search steps, of evaluating an expression for one device.
 const STEPS_PER_DEVICE: u64 = 20;
-/// What parsing and checking cost for each byte of an expression.
+/// The cost, in search steps, of parsing and checking one byte of an expression.
 const STEPS_PER_BYTE: u64 = 5;
-/// Bytes of an expression that are hashed in one step.
+/// The number of expression bytes whose hashing costs one search step.
 const BYTES_PER_STEP: u64 = 100;
-/// CEL's steps in one step of the search.
+/// The number of CEL evaluation steps that count as one search step.
 const CEL_STEPS_PER_STEP: u64 = 20;
-/// The compiled patterns of the remembered programs, by the work of compiling them: about 25 MB.
+/// The limit on the compiled patterns of the cached programs, measured by the work of compiling them. It corresponds to about 25 MB.
 const PATTERN_STEPS_LIMIT: u64 = 8_000_000;
 
 static ENVIRONMENT: LazyLock<Environment<'static>> = LazyLock::new(Environment::device);
@@ -36,11 +36,11 @@ pub enum SelectorError {
     Runtime(String),
 }
 
-/// What expressions have said about the devices of a slice.
+/// The cached results of selector expressions for the devices of a slice.
 #[derive(Debug, Default)]
 pub struct Matches(RefCell<HashMap<Arc<str>, Vec<Option<bool>>>>);
 
-/// Compiled expressions.
+/// A cache of compiled CEL selector expressions.
 #[derive(Debug, Default)]
 pub struct Selectors(RefCell<HashMap<Arc<str>, Arc<Program>>>);
 
@@ -101,7 +101,7 @@ impl Selectors {
     }
 }
 
-/// None for a type that this version does not know.
+/// Converts a device attribute to its CEL value. Returns `None` for a type that this version does not know.
 pub fn attribute_value(attribute: &DeviceAttribute) -> Option<DeviceValue<'_>> {
     let text = attribute.string.as_deref().map(DeviceValue::String);
     text.or(attribute.version.as_deref().map(DeviceValue::Version))

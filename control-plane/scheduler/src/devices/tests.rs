@@ -1,4 +1,4 @@
-//! Pods with claims, decided about as the scheduler does it. The tasks write to an API that is a map.
+//! Tests that schedule pods with ResourceClaims as the scheduler does. The tasks write to a fake API backed by a map.
 
 mod choices;
 mod random;
@@ -21,14 +21,14 @@ use crate::framework::{Handle, Task};
 use crate::pod_info::PodInfo;
 use crate::state::{Decision, State};
 
-/// Claims, with optimistic concurrency.
+/// The fake API's store of ResourceClaims, with optimistic concurrency.
 #[derive(Default)]
 struct Store {
     claims: BTreeMap<String, Value>,
     revision: u64,
-    /// What the informer has not shown yet.
+    /// The changes that the informer has not delivered yet.
     unseen: Vec<Change<ResourceClaim>>,
-    /// The next write of a status times out, and whether it is committed all the same.
+    /// If set, the next status write times out. The value says whether it is committed anyway.
     times_out: Option<bool>,
     pod_status: Value,
 }
@@ -180,7 +180,7 @@ impl World {
         self.wake(events);
     }
 
-    /// By default the only slice of a pool of that name, on the node `a`.
+    /// Adds a ResourceSlice. By default it is the only slice of a pool with the same name, on the node `a`.
     fn slice(&mut self, name: &str, change: Value) {
         let pool = json!({"name": name, "generation": 1, "resourceSliceCount": 1});
         let spec = merged(
@@ -198,7 +198,7 @@ impl World {
         self.see(usize::MAX);
     }
 
-    /// The informer shows so many more changes.
+    /// Delivers the next `count` changes from the informer.
     fn see(&mut self, count: usize) {
         let mut store = self.api.0.lock();
         let count = count.min(store.unseen.len());
@@ -228,7 +228,7 @@ impl World {
         None
     }
 
-    /// Takes the next pod that is ready within a minute through its cycle: the node, or why there is none.
+    /// Runs the scheduling cycle of the next pod that becomes ready within a minute. Returns its node, or why there is none.
     async fn next(&mut self) -> Option<String> {
         self.now += std::time::Duration::from_secs(60);
         let outcome = match self.state.decide(self.now)? {
@@ -270,7 +270,7 @@ impl World {
         self.next().await.expect("a decision")
     }
 
-    /// A pod with a claim of its own: `NODE: REQUEST=DEVICE …`, or why it got nothing.
+    /// Schedules a pod with its own claim for `devices`. Returns `NODE: REQUEST=DEVICE …`, or why it got no devices.
     async fn ask(&mut self, devices: Value) -> String {
         let name = format!("c{}", self.api.0.lock().claims.len());
         self.claim(&name, devices);
@@ -295,7 +295,7 @@ fn one_device() -> Value {
 const NO_DEVICES: &str = "2 cannot allocate all claims. still not schedulable";
 
 #[tokio::test]
-async fn a_pod_is_tried_again_when_what_it_lacks_has_come() {
+async fn pod_is_retried_when_the_missing_object_appears() {
     let mut world = World::new();
     let outcome = world.schedule(pod("p", &["c"], json!({}))).await;
     assert_eq!(outcome, "could not find ResourceClaim \"ns/c\".");
@@ -325,7 +325,7 @@ async fn a_pod_is_tried_again_when_what_it_lacks_has_come() {
 }
 
 #[tokio::test]
-async fn a_pod_waits_in_silence_for_the_claims_that_are_made_for_it() {
+async fn pod_waits_for_its_generated_claims_without_reporting_a_failure() {
     let mut world = World::new();
     world.slice("s", json!({"devices": [{"name": "d"}]}));
     let spec =
@@ -349,7 +349,7 @@ async fn a_pod_waits_in_silence_for_the_claims_that_are_made_for_it() {
 }
 
 #[tokio::test]
-async fn a_pod_gives_up_devices_on_a_node_that_does_not_take_it() {
+async fn pod_releases_devices_on_a_node_that_rejects_it() {
     let mut world = World::new();
     world.slice("s", json!({"devices": [{"name": "d"}]}));
     world.slice("t", json!({"nodeName": "b", "devices": [{"name": "d"}]}));
@@ -374,7 +374,7 @@ async fn a_pod_gives_up_devices_on_a_node_that_does_not_take_it() {
 }
 
 #[tokio::test]
-async fn a_device_that_fails_to_attach_is_given_up() {
+async fn device_that_fails_to_attach_is_deallocated() {
     let mut world = World::new();
     let device = json!({"name": "d", "bindingConditions": ["Attached"], "bindingFailureConditions": ["Broken"]});
     world.slice("s", json!({"devices": [device]}));

@@ -11,11 +11,11 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 
 use super::inventory::PoolId;
 
-/// By pool and name. Administrators' access is not counted.
+/// The usage of each allocated device, by pool and device name. Admin access is not counted.
 #[derive(Debug, Default)]
 pub struct Usage(HashMap<PoolId, HashMap<String, DeviceUsage>>);
 
-/// Of a device that is allocated at least once.
+/// The usage of a device that is allocated at least once.
 #[derive(Debug, Default)]
 pub struct DeviceUsage {
     pub exclusive: i64,
@@ -23,7 +23,7 @@ pub struct DeviceUsage {
     pub consumed: BTreeMap<String, Quantity>,
 }
 
-/// One that does not parse cannot be in the store; it counts as nothing.
+/// Parses a quantity. An invalid one counts as zero, since validation keeps it out of the store.
 pub fn amount(quantity: &ApiQuantity) -> Quantity {
     Quantity::parse(&quantity.0).unwrap_or(Quantity::ZERO)
 }
@@ -33,7 +33,7 @@ impl Usage {
         self.0.get(pool)
     }
 
-    /// Counts an allocation in (1) or out (-1).
+    /// Adds an allocation to the usage (`sign` 1) or removes it (`sign` -1).
     pub fn count(&mut self, allocation: Option<&AllocationResult>, sign: i64) {
         let results = allocation.into_iter().flat_map(allocated_devices);
         for result in results.filter(|result| result.admin_access != Some(true)) {

@@ -1,4 +1,4 @@
-//! What the scheduler and an extender send each other.
+//! The requests and responses that the scheduler and an extender exchange.
 //!
 //! Upstream: `staging/src/k8s.io/kube-scheduler/extender/v1`.
 
@@ -13,8 +13,8 @@ use crate::framework::Rejection;
 use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
 
-/// Reads a response. Go ignores the case of fields' names, and extenders spell them in several ways. The names of
-/// nodes, which are keys too, are in lower case anyway.
+/// Decodes an extender's response, ignoring the case of field names as Go does, because extenders spell them in several ways. Node names,
+/// which are also keys, are lower case anyway.
 pub fn decode<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
     serde_json::from_value(with_lower_case(serde_json::from_slice(body)?))
 }
@@ -83,7 +83,7 @@ impl FilterResult {
             .collect()
     }
 
-    /// None if the extender gives no reason.
+    /// Returns the extender's reason for rejecting the node, or `None` if it gave none.
     pub fn rejection(&self, node: &str) -> Option<Rejection> {
         let reason = |all: &Option<BTreeMap<String, String>>| all.as_ref()?.get(node).cloned();
         let unresolvable = reason(&self.unresolvable).map(Rejection::unresolvable);

@@ -82,7 +82,7 @@ impl Fixture {
         }
     }
 
-    /// The chosen node, the nominated one, or the message.
+    /// Schedules the pod and returns the chosen node, the nominated node, or the failure message.
     fn decide(&mut self, pod: Arc<PodInfo>) -> String {
         let (_entered, now) = (self.runtime.enter(), Instant::now());
         self.state.queue.add(pod, now);
@@ -120,7 +120,7 @@ fn an_extender_filters_and_scores_the_nodes_for_its_pods() {
 }
 
 #[test]
-fn rejections_and_errors_reach_the_pod() {
+fn extender_rejections_and_errors_are_reported_on_the_pod() {
     let failed = json!({"FailedNodes": {"a": "busy", "b": "busy"}, "FailedAndUnresolvableNodes": {"c": "no GPU"}});
     let table = [
         (
@@ -155,7 +155,7 @@ fn rejections_and_errors_reach_the_pod() {
 }
 
 #[test]
-fn an_extender_chooses_among_the_victims() {
+fn extender_chooses_among_the_preemption_victims() {
     let only = |uid: &str| json!({"NodeNameToMetaVictims": {"b": {"Pods": [{"UID": uid}]}}});
     for (response, expected) in [
         (only("on-b"), "nominated b"),

@@ -1,4 +1,4 @@
-//! NodeResourcesBalancedAllocation: a node's resources should be in use to the same degree.
+//! NodeResourcesBalancedAllocation: prefers nodes whose resources would be utilized evenly.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/noderesources/balanced_allocation.go`.
 
@@ -6,7 +6,7 @@ use crate::framework::{Cycle, MAX_SCORE, NodeScore};
 use crate::node_info::NodeInfo;
 use crate::resources::{ResourceName, Resources};
 
-/// 100 where all resources are in use alike, 50 where they differ most.
+/// Scores how evenly the resources are utilized, from 100 (equally) down to 50 (most unevenly).
 fn balance(names: &[ResourceName], used: impl Fn(&ResourceName) -> i64, all: &Resources) -> i64 {
     let shares = || {
         let there = names.iter().filter(|name| all.get(name) != 0);
@@ -26,7 +26,7 @@ fn balance(names: &[ResourceName], used: impl Fn(&ResourceName) -> i64, all: &Re
     ((1.0 - deviation) * MAX_SCORE as f64) as i64
 }
 
-/// Ranks by how much the pod betters the balance.
+/// Scores nodes by how much the pod improves the balance of their resources.
 pub fn score<'a>(Cycle { pod, args, .. }: Cycle<'a>, _: &[&'a NodeInfo]) -> Option<NodeScore<'a>> {
     let names = &args.balanced;
     if names.iter().all(|name| pod.requests.get(name) == 0) {

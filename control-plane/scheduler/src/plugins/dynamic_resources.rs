@@ -1,4 +1,4 @@
-//! DynamicResources: pods go where their ResourceClaims have devices, or can get them. What was found is written into the
+//! DynamicResources: places pods on nodes where their ResourceClaims have devices or can get them. New allocations are written to the
 //! claims before the pod is bound.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/dynamicresources`.
@@ -29,7 +29,7 @@ pub fn pre_enqueue(cluster: &Cluster, pod: &PodInfo) -> bool {
     are_generated(pod, &cluster.devices)
 }
 
-/// Asks about nodes, with one limit on the work for all of them.
+/// Returns a function that fits the pod's claims on a node. All its calls share one budget of search steps.
 fn fitter<'a>(
     claims: &'a PodClaims<'_>,
     args: &'a Args,
@@ -94,7 +94,7 @@ pub fn score<'a>(cycle: Cycle<'a>, nodes: &[&'a NodeInfo]) -> Option<NodeScore<'
     }))
 }
 
-/// Nobody else is given the devices from now on.
+/// Reserves the devices for the pod's claims on the node, so that no other pod is given them.
 pub fn reserve(
     cluster: &mut Cluster,
     args: &Args,
@@ -140,7 +140,8 @@ pub fn reserve(
     })))
 }
 
-/// What was written stays: the pod's next attempt uses it or deallocates it, and the controller does so when the pod is gone.
+/// Releases the pod's in-flight allocations. Allocations that were already written stay: the pod's next attempt uses or deallocates them,
+/// or the controller does once the pod is gone.
 pub fn unreserve(cluster: &mut Cluster, pod: &PodInfo, _node: &str) {
     cluster.devices.claims.release(&pod.uid);
 }

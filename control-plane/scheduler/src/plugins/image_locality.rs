@@ -1,4 +1,4 @@
-//! ImageLocality: nodes that have the pod's images already are liked more, the larger the images are.
+//! ImageLocality: prefers nodes that already have the pod's images, the more so the larger the images are.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/imagelocality`.
 
@@ -6,9 +6,9 @@ use crate::framework::{Cycle, MAX_SCORE, NodeScore};
 use crate::node_info::NodeInfo;
 
 const MEBIBYTE: i64 = 1 << 20;
-/// Less than this counts for nothing.
+/// The total image size below which a node gets the lowest score.
 const MIN_THRESHOLD: i64 = 23 * MEBIBYTE;
-/// More than this per container counts no more.
+/// The image size per container above which the score no longer increases.
 const MAX_CONTAINER_THRESHOLD: i64 = 1000 * MEBIBYTE;
 
 pub fn score<'a>(

@@ -16,7 +16,7 @@ use crate::pod_info::PodInfo;
 use crate::selections::Counts;
 use crate::topology::Topology;
 
-/// How many pods each domain of a term's label has.
+/// The number of matching pods in each topology domain of an affinity term.
 struct Domains {
     topology: Arc<Topology>,
     pods: Vec<i64>,
@@ -29,21 +29,21 @@ impl Domains {
         Self { topology, pods }
     }
 
-    /// None where the node lacks the label.
+    /// Returns the number of matching pods in the node's domain, or `None` if the node lacks the topology label.
     fn state(&self, node: &NodeInfo) -> Option<i64> {
         Some(self.pods[self.topology.domain(node.id)?])
     }
 }
 
-/// What the filter knows about the pods that are there.
+/// The counts of existing pods that the InterPodAffinity filter computes once per pod.
 struct PreFilterState<'a> {
     pod: &'a PodInfo,
     cluster: &'a Cluster,
-    /// Pods that match all terms of required affinity, for each of these.
+    /// For each required affinity term, the counts of the pods that match all of these terms.
     near: Vec<Domains>,
-    /// Pods that match a term of required anti-affinity.
+    /// For each required anti-affinity term, the counts of the pods that match it.
     far: Vec<Domains>,
-    /// Pods that do not want this one near them, by their terms.
+    /// The required anti-affinity terms of existing pods that select the incoming pod, each with the counts of those pods.
     unwelcome: Vec<(Term, Domains)>,
 }
 
@@ -82,12 +82,12 @@ impl<'a> PreFilterState<'a> {
         self.near.is_empty() && self.far.is_empty() && self.unwelcome.is_empty()
     }
 
-    /// Whether the term, written in `owner`'s spec or the pod's, means the pod.
+    /// Returns whether the affinity term selects the pod.
     fn means(&self, term: &Term, pod: &PodInfo) -> bool {
         term.selects(pod, &self.cluster.namespaces)
     }
 
-    /// What a trial copy of the node adds to a count of pods.
+    /// Returns by how much a trial copy of the node changes the number of pods that `counts` accepts.
     fn change(&self, node: &NodeInfo, counts: impl Fn(&PodInfo) -> bool) -> i64 {
         let changes = node.changes().iter();
         let changes = changes.filter(|(_, other)| counts(other));
@@ -172,8 +172,8 @@ pub fn filter(Cycle { pod, cluster, .. }: Cycle<'_>) -> Result<PreFilterResult<'
     Ok(PreFilterResult::each(move |node| state.check(node)))
 }
 
-/// Weights of pods in the node's domains: those that the pod prefers, and those that prefer the pod. What wants to be
-/// apart counts against.
+/// Scores a node by the weights of the pods in its domains: those that the incoming pod prefers, and those that prefer it. Anti-affinity
+/// counts negatively.
 pub fn score<'a>(
     Cycle {
         pod, cluster, args, ..

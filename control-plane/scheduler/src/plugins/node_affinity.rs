@@ -18,13 +18,13 @@ fn required(pod: &PodInfo) -> Option<&NodeSelector> {
     required_node_affinity(pod.spec()?)
 }
 
-/// Whether there may be nodes on which the pod does not want to be.
+/// Returns whether the pod has a node selector or required node affinity that may exclude nodes.
 pub fn has_constraints(pod: &PodInfo) -> bool {
     let selector = pod.spec().and_then(|s| s.node_selector.as_ref());
     selector.is_some_and(|s| !s.is_empty()) || required(pod).is_some()
 }
 
-/// Whether the pod wants to be on such a node.
+/// Returns whether the node matches the pod's node selector and required node affinity.
 pub fn suits(pod: &PodInfo, node: &NodeInfo) -> bool {
     pod.spec()
         .is_none_or(|spec| required_node_affinity_matches(spec, &node.name, node.labels()))

@@ -1,4 +1,4 @@
-//! NodePorts: a host port is had once per node.
+//! NodePorts: a host port can be used by only one pod per node.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/nodeports`.
 

@@ -1,4 +1,4 @@
-//! NodeResourcesFit: what the pod asks for must be free.
+//! NodeResourcesFit: a node must have enough free resources for the pod's requests.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/noderesources/fit.go`.
 
@@ -11,7 +11,7 @@ use crate::pod_info::PodInfo;
 struct Other<'a> {
     name: &'a str,
     amount: i64,
-    /// A DeviceClass backs it: on nodes that do not offer it themselves, DynamicResources decides.
+    /// Whether a DeviceClass backs the resource. DynamicResources then decides for nodes that do not advertise it themselves.
     has_class: bool,
 }
 
@@ -37,7 +37,7 @@ fn is_ignored(args: &NodeResourcesArgs, name: &str) -> bool {
             || args.ignored_groups.iter().any(|g| g == group))
 }
 
-/// All that the node has too little of.
+/// Returns a rejection that names every resource of which the node has too little, or `None` if the pod fits.
 fn insufficient(pod: &PodInfo, others: &[Other<'_>], node: &NodeInfo) -> Option<Rejection> {
     let (wanted, used, all) = (&pod.requests, &node.requested, &node.allocatable);
     let mut reasons: Vec<Reason> = Vec::new();

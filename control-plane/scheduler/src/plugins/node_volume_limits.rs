@@ -1,4 +1,4 @@
-//! A node takes as many volumes of a CSI driver as the driver says.
+//! NodeVolumeLimits: a node takes no more volumes of a CSI driver than the driver's limit.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/nodevolumelimits`.
 

@@ -1,4 +1,4 @@
-//! PodTopologySpread: the pod's own constraints, or those that all pods without any have.
+//! PodTopologySpread: spreads pods by their own constraints, or by the default constraints if they have none.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/podtopologyspread`.
 
@@ -22,7 +22,8 @@ const NO_LABEL: &str =
     "node(s) didn't match pod topology spread constraints (missing required label)";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
-/// The pod's constraints of one sort; without any of its own, the profile's, for the pods of its Services and owner.
+/// Returns the pod's hard or soft spread constraints. A pod without any gets the profile's defaults, which select the pods of its Services
+/// and owner.
 fn constraints(cycle: Cycle<'_>, is_hard: bool) -> Vec<Cow<'_, Constraint>> {
     let Cycle { pod, cluster, args } = cycle;
     if !pod.spread.is_empty() {
@@ -75,23 +76,23 @@ impl<'a> ConstraintState<'a> {
         }
     }
 
-    /// Whether the pods of the node count.
+    /// Returns whether the pods on this node count towards the constraint.
     fn includes(&self, pod: &PodInfo, node: &NodeInfo) -> bool {
         (!self.constraint.honors_affinity || node_affinity::suits(pod, node))
             && (!self.constraint.honors_taints || taint_toleration::suits(pod, node))
     }
 
-    /// Whether there may be nodes that are not included.
+    /// Returns whether the constraint's node inclusion policies may exclude some nodes for this pod.
     fn has_constraints(&self, pod: &PodInfo) -> bool {
         self.constraint.honors_taints
             || (self.constraint.honors_affinity && node_affinity::has_constraints(pod))
     }
 }
 
-/// Pods per domain of a hard constraint; None where no node of the domain counts.
+/// The number of matching pods in each domain of a hard constraint, or `None` for a domain without an eligible node.
 type Domains = Vec<Option<i64>>;
 
-/// Whether the pods of a node count for one of the constraints.
+/// Returns a predicate that says whether a node's pods count towards the constraint at index `at`.
 fn included(
     known: &[ConstraintState<'_>],
     at: usize,
@@ -119,7 +120,7 @@ fn domains(known: &[ConstraintState<'_>], at: usize, cycle: Cycle<'_>) -> Domain
     domains
 }
 
-/// What a trial copy of the node changes in the count of its domain.
+/// Returns by how much a trial copy of the node changes the number of matching pods in its domain.
 fn change(known: &ConstraintState<'_>, pod: &PodInfo, node: &NodeInfo) -> i64 {
     if node.changes().is_empty() || !known.includes(pod, node) {
         return 0;
@@ -184,8 +185,8 @@ pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
     }))
 }
 
-/// Fewer pods of the group in the node's domains is better. Domains of a label with many values count more, since each of
-/// them has few pods. Negative for nodes that are not ranked.
+/// Scores a node by the number of matching pods in its domains, where fewer is better. Topology keys with many values weigh more, since
+/// each of their domains has few pods. Ignored nodes get a negative score.
 pub fn score<'a>(cycle: Cycle<'a>, feasible: &[&'a NodeInfo]) -> Option<NodeScore<'a>> {
     let Cycle { pod, cluster, args } = cycle;
     let constraints = constraints(cycle, false);

@@ -1,4 +1,4 @@
-//! NodeResourcesFit's score: how much of a node would be in use with the pod. Emptier nodes are liked more, or fuller ones.
+//! NodeResourcesFit's score, based on a node's utilization with the pod. The strategy prefers either emptier or fuller nodes.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/noderesources/resource_allocation.go`.
 
@@ -8,7 +8,8 @@ use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
 use crate::resources::ResourceName;
 
-/// What would be in use of a resource, and all there is. None where the resource plays no part.
+/// Returns the amount of a resource that would be requested on the node with the pod, and the node's total. Returns `None` if the resource
+/// is ignored.
 fn share(pod: &PodInfo, node: &NodeInfo, name: &ResourceName) -> Option<(i64, i64)> {
     let all = node.allocatable.get(name);
     let (wanted, used) = match name {
@@ -20,7 +21,7 @@ fn share(pod: &PodInfo, node: &NodeInfo, name: &ResourceName) -> Option<(i64, i6
     (!plays_no_part).then(|| (used.get(name).saturating_add(wanted), all))
 }
 
-/// The score at a percentage, on a line through the points.
+/// Interpolates the score for a utilization percentage linearly between `points`.
 fn on_line(points: &[(i64, i64)], percent: i64) -> i64 {
     let Some(next) = points.iter().position(|(at, _)| percent <= *at) else {
         return points.last().map_or(0, |(_, score)| *score);
@@ -70,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strategies_rank_by_what_is_in_use() {
+    fn scoring_strategies_rank_nodes_by_utilization() {
         let line = Strategy::Ratio(vec![(0, 0), (50, 100), (100, 20)]);
         let check = |strategy: &Strategy, used: i64, expect: i64| {
             assert_eq!(

@@ -1,4 +1,4 @@
-//! TaintToleration: taints keep away pods that do not tolerate them, or make a node less liked.
+//! TaintToleration: taints that a pod does not tolerate exclude a node or lower its score.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/tainttoleration`.
 
@@ -8,7 +8,7 @@ use crate::framework::{Cycle, NodeScore, PreFilterResult, Rejection};
 use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
 
-/// Whether the pod may come to the node as far as taints go.
+/// Returns whether the node's taints allow the pod to be scheduled there.
 pub fn suits(pod: &PodInfo, node: &NodeInfo) -> bool {
     let taints = node.taints.iter();
     let mut hard = taints.filter(|t| matches!(t.effect.as_str(), "NoSchedule" | "NoExecute"));

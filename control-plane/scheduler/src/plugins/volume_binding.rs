@@ -1,5 +1,5 @@
-//! Pods go where their volumes are, or where there are free ones, or where new ones can be made. What was found is written
-//! before the pod is bound, and the pod waits until its claims are.
+//! VolumeBinding: places pods on nodes that can reach their bound volumes, have free volumes for them, or can provision new ones. The
+//! chosen bindings are written before the pod is bound, and the pod waits until its claims are bound.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/volumebinding`.
 
@@ -24,7 +24,7 @@ pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
     }))
 }
 
-/// Nobody else is given the volumes from now on.
+/// Reserves the volumes found for the pod's claims, so that no other pod is given them.
 pub fn reserve(
     cluster: &mut Cluster,
     _: &Args,

@@ -1,5 +1,5 @@
-//! What only one pod may use: a claim with the access mode ReadWriteOncePod in the whole cluster, and on each node the disks
-//! of old that a pod names itself.
+//! VolumeRestrictions: only one pod in the cluster may use a claim with the access mode ReadWriteOncePod, and only one pod per node may use
+//! a legacy in-tree disk that its spec names directly.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/volumerestrictions`.
 
@@ -55,14 +55,14 @@ fn is_for_one_pod(claim: &PersistentVolumeClaim) -> bool {
     modes.is_some_and(|modes| modes.iter().any(|mode| mode == "ReadWriteOncePod"))
 }
 
-/// How many more pods would use the claim if the node were as this copy of it.
+/// Returns by how much a trial copy of the node changes the number of pods that use the claim.
 fn change(claim: &ObjectKey, node: &NodeInfo) -> i64 {
     let changes = node.changes().iter();
     let concerned = changes.filter(|(_, pod)| claims_of(&pod.pod).contains(claim));
     concerned.map(|(change, _)| change).sum()
 }
 
-/// Whether both are the same disk, and one of them writes.
+/// Returns whether two volumes are the same disk and at least one of them is writable.
 fn conflict(one: &Volume, other: &Volume) -> bool {
     let write = |one: Option<bool>, other: Option<bool>| one != Some(true) || other != Some(true);
     if let (Some(a), Some(b)) = (&one.gce_persistent_disk, &other.gce_persistent_disk) {

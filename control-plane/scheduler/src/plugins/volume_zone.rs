@@ -1,4 +1,4 @@
-//! A volume that is labelled with zones or regions can be used there alone.
+//! VolumeZone: a volume that is labelled with zones or regions can be used only on nodes in them.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/volumezone`.
 
@@ -13,7 +13,7 @@ use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
 use crate::storage::{Storage, not_found};
 
-/// Zone and region labels, each with its successor.
+/// The zone and region labels, each paired with the current label that replaces it.
 const TOPOLOGY_LABELS: [(&str, &str); 4] = [
     (
         "failure-domain.beta.kubernetes.io/zone",
@@ -30,7 +30,7 @@ const TOPOLOGY_LABELS: [(&str, &str); 4] = [
     ),
 ];
 
-/// One label of a volume.
+/// A zone or region label of a volume, with its values.
 struct VolumeTopology<'a> {
     label: &'static str,
     successor: &'static str,
@@ -87,7 +87,7 @@ fn topologies<'a>(
     Ok(topologies)
 }
 
-/// None where the claim waits for the pod to have a node.
+/// Returns the volume bound to the pod's claim, or `None` if the claim waits for the pod to be scheduled.
 fn volume_of<'a>(
     claim: &str,
     pod: &PodInfo,

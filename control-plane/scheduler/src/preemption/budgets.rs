@@ -1,4 +1,4 @@
-//! PodDisruptionBudgets, as far as they say whose eviction should be avoided.
+//! PodDisruptionBudgets, reduced to what preemption needs to avoid violating them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -47,7 +47,8 @@ impl Budgets {
         }
     }
 
-    /// Parts pods that go one after the other into those that break a budget by that, and the others. Both keep their order.
+    /// Splits pods that would be evicted in this order into those whose eviction violates a budget and the rest. Both lists keep their
+    /// order.
     pub fn part(&self, pods: Vec<Arc<PodInfo>>) -> (Vec<Arc<PodInfo>>, Vec<Arc<PodInfo>>) {
         let mut left = HashMap::new();
         pods.into_iter()
@@ -77,7 +78,7 @@ impl Budgets {
 }
 
 impl Budget {
-    /// Unlike for the eviction API, an empty selector protects nobody here.
+    /// Returns whether the budget selects the pod. Unlike in the eviction API, an empty selector selects no pod here.
     fn protects(&self, pod: &PodInfo) -> bool {
         // Whom the eviction API has let go already is counted already.
         let mut disrupted = self.status.disrupted_pods.iter().flatten();

@@ -1,5 +1,4 @@
-//! What preemption does to others: its victims get a condition, then are deleted; less important pods lose their
-//! nomination for the node.
+//! Carries out a preemption: the victims get a condition and are then deleted, and lower-priority pods lose their nomination for the node.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,8 +15,8 @@ use super::victims::Candidate;
 use crate::framework::{Cycle, Handle, Task, TaskError};
 use crate::pod_info::{BY_PREEMPTION, PodInfo};
 
-/// A pod that was chosen to go. It counts as going from then on, although its deletion is not seen yet; if it cannot be deleted, or the
-/// task is given up, it stays.
+/// A pod chosen for preemption. It counts as terminating from then on, even before its deletion is observed. That is undone if it cannot be
+/// deleted or the task is cancelled.
 struct Victim {
     pod: Arc<PodInfo>,
     deleted: bool,
@@ -104,7 +103,7 @@ async fn evict(
     Ok(())
 }
 
-/// A pod that waits for the node as well, but is less important: it finds another node sooner if it does not count on this one.
+/// Clears the nomination of a lower-priority pod for the same node, so that it finds another node sooner.
 async fn withdraw(handle: &Handle, key: &ObjectKey) {
     let patch = Patch::Merge(json!({"status": {"nominatedNodeName": null}}));
     let client = &handle.client;

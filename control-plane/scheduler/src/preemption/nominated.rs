@@ -9,7 +9,7 @@ use api_client::ObjectKey;
 
 use crate::pod_info::PodInfo;
 
-/// Which pods wait for which node.
+/// The pods that are nominated for each node.
 #[derive(Debug, Default)]
 pub struct Nominator {
     by_node: HashMap<String, HashMap<ObjectKey, Arc<PodInfo>>>,
@@ -17,7 +17,7 @@ pub struct Nominator {
 }
 
 impl Nominator {
-    /// An empty name says that the pod waits for no node any more.
+    /// Nominates the pod for `node`. An empty name clears its nomination.
     pub fn set(&mut self, pod: Arc<PodInfo>, node: &str) {
         self.remove(&pod.key);
         if node.is_empty() {
@@ -28,7 +28,7 @@ impl Nominator {
         there.insert(pod.key.clone(), pod);
     }
 
-    /// Returns whether the pod waited for a node.
+    /// Clears the pod's nomination, and returns whether it had one.
     pub fn remove(&mut self, key: &ObjectKey) -> bool {
         let Some(node) = self.nodes.remove(key) else {
             return false;
@@ -46,19 +46,19 @@ impl Nominator {
         self.nodes.is_empty()
     }
 
-    /// The node that the pod waits for.
+    /// Returns the node that the pod is nominated for.
     pub fn node_of(&self, key: &ObjectKey) -> Option<&str> {
         self.nodes.get(key).map(String::as_str)
     }
 
-    /// Pods at least as important as `pod` that wait for the node: the pod must not take their resources.
+    /// Returns the pods of equal or higher priority that are nominated for the node. `pod` must not take their resources.
     pub fn ahead_of(&self, pod: &PodInfo, node: &str) -> Vec<Arc<PodInfo>> {
         let there = self.by_node.get(node).into_iter().flatten();
         let ahead = there.filter(|(key, p)| **key != pod.key && p.priority >= pod.priority);
         ahead.map(|(_, p)| p.clone()).collect()
     }
 
-    /// Less important pods that wait for the node: they lose their nomination.
+    /// Returns the pods of lower priority that are nominated for the node. They lose their nomination when `pod` preempts there.
     pub fn behind(&self, pod: &PodInfo, node: &str) -> Vec<ObjectKey> {
         let there = self.by_node.get(node).into_iter().flatten();
         let behind = there.filter(|(_, p)| p.priority < pod.priority);

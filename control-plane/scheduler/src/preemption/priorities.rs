@@ -1,8 +1,8 @@
-//! How many pods of each priority have a node: says at once that a pod has nobody below it.
+//! Counts the assigned pods of each priority, to tell at once that a pod has no lower-priority pods to preempt.
 
 use std::collections::BTreeMap;
 
-/// Counts by priority.
+/// The number of assigned pods of each priority.
 #[derive(Debug, Default)]
 pub struct Priorities(BTreeMap<i32, usize>);
 

@@ -1,7 +1,7 @@
-//! Who goes, and from which node. Most of the cases are facts of upstream's tests.
+//! Tests of which pods are preempted, and on which node. Most cases take their facts from upstream's tests.
 //!
-//! A pod is written `NODE.NUMBER PRIORITY SIZE` in tenths of a processor, of which each node has five; `@TIME` says when it began, and
-//! `app` that the budget protects it.
+//! A pod is written `NODE.NUMBER PRIORITY SIZE`, with its size in tenths of a processor, of which each node has five. `@TIME` gives its
+//! start time, and `app` means that the budget protects it.
 
 use std::sync::Arc;
 
@@ -46,7 +46,7 @@ fn pod(text: &str, more: &Value) -> Arc<PodInfo> {
     Arc::new(PodInfo::new(Arc::new(pod)))
 }
 
-/// Nodes are there as their pods name them.
+/// Builds a cluster with these pods and the nodes that they name.
 fn cluster(pods: &[&str]) -> Cluster {
     let mut cluster = Cluster::default();
     for text in pods {
@@ -64,7 +64,7 @@ fn cluster(pods: &[&str]) -> Cluster {
     cluster
 }
 
-/// Allows `allowed` more evictions of pods with the label `app`.
+/// Adds a budget that allows `allowed` more evictions of pods with the label `app`.
 fn budget(cluster: &mut Cluster, allowed: i32, disrupted: &[&str]) {
     let disrupted = disrupted.iter().map(|name| (*name, "2026-01-01T00:00:00Z"));
     let disrupted: std::collections::BTreeMap<_, _> = disrupted.collect();
@@ -120,7 +120,7 @@ fn check(preemptor: &str, pods: &[&str], expect: &str) {
 }
 
 #[test]
-fn the_node_with_the_least_harm() {
+fn preemption_chooses_the_node_with_the_least_harm() {
     // The lowest highest priority.
     let pods = [
         "1.1 mid 2",
@@ -184,7 +184,7 @@ fn the_node_with_the_least_harm() {
 }
 
 #[test]
-fn the_youngest_of_the_oldest_among_the_most_important() {
+fn tie_goes_to_the_node_whose_most_important_victim_started_last() {
     let pods = [
         "1.1 mid 2 @2",
         "1.2 mid 2 @2",
@@ -215,7 +215,7 @@ fn the_youngest_of_the_oldest_among_the_most_important() {
 }
 
 #[test]
-fn as_many_as_can_stay() {
+fn preemption_spares_as_many_pods_as_possible() {
     check("p high 3", &["1.1 low 1", "1.2 mid 3"], "1.2");
     let pods = ["1.1 mid 1", "1.2 low 1", "1.3 mid 2", "1.4 high 1"];
     check("p high 3", &pods, "1.3 1.2");
@@ -236,7 +236,7 @@ fn as_many_as_can_stay() {
 }
 
 #[test]
-fn budgets_are_kept_where_that_is_possible() {
+fn preemption_respects_disruption_budgets_where_possible() {
     let check = |allowed, disrupted: &[&str], pods: &[&str], expect: &str| {
         let mut cluster = cluster(pods);
         budget(&mut cluster, allowed, disrupted);
@@ -256,7 +256,7 @@ fn budgets_are_kept_where_that_is_possible() {
 }
 
 #[test]
-fn pods_that_keep_others_away_go() {
+fn pods_that_violate_anti_affinity_or_spread_are_preempted() {
     let anti_affinity =
         json!([{"topologyKey": "host", "labelSelector": {"matchLabels": {"app": ""}}}]);
     let anti_affinity = json!({"spec": {"affinity": {"podAntiAffinity":
@@ -304,14 +304,14 @@ fn a_nominated_pod_preempts_no_further_pods() {
 }
 
 #[test]
-fn a_nominated_node_is_used() {
+fn preemption_leaves_room_for_nominated_pods_of_equal_priority() {
     let mut cluster = cluster(&["1.1 low 2", "1.2 low 2"]);
     cluster.nominated.set(pod("q high 2", &json!({})), "1");
     assert_eq!(chosen(&cluster, &pod("p high 2", &json!({}))), "1.1 1.2");
     assert_eq!(chosen(&cluster, &pod("p very 2", &json!({}))), "1.2");
 }
 
-/// Not a test: it prints, and is run by hand with optimisation.
+/// A benchmark of preemption in a large cluster. It only prints timings, and is run by hand with optimisation.
 #[test]
 #[ignore = "prints timings"]
 fn preemption_in_a_large_cluster() {

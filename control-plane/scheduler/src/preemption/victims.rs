@@ -1,4 +1,4 @@
-//! Which pods would have to leave a node, and how bad that is.
+//! Selects the preemption victims on a node, and rates the harm of evicting them.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -14,16 +14,16 @@ use crate::pod_info::PodInfo;
 
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 
-/// A node that could take the pod without some others.
+/// A node on which the pod would fit after preempting some other pods.
 pub struct Candidate<'a> {
     pub node: &'a NodeInfo,
-    /// At least one, the most important first.
+    /// The pods to preempt, the most important first. There is at least one.
     pub victims: Vec<Arc<PodInfo>>,
-    /// Victims whose eviction breaks a PodDisruptionBudget.
+    /// The number of victims whose eviction violates a PodDisruptionBudget.
     pub broken_budgets: usize,
 }
 
-/// When a pod began; one that has not begun is the youngest.
+/// A sort key for a pod's start time. A pod that has not started counts as the youngest.
 type Age = (bool, Option<Timestamp>);
 
 fn age(pod: &PodInfo) -> Age {
@@ -32,7 +32,7 @@ fn age(pod: &PodInfo) -> Age {
 }
 
 impl<'a> Candidate<'a> {
-    /// None without victims.
+    /// Creates a candidate, or returns `None` if there are no victims.
     pub fn new(
         node: &'a NodeInfo,
         mut victims: Vec<Arc<PodInfo>>,
@@ -46,8 +46,8 @@ impl<'a> Candidate<'a> {
         })
     }
 
-    /// Less is better: broken budgets, the highest priority among the victims, the sum of their priorities, their number; then the
-    /// node whose most important victim is the youngest.
+    /// Returns the key by which candidates are compared, where less is better: the violated budgets, the highest victim priority, the sum
+    /// of the victims' priorities, their number, and finally the latest start of the most important victim.
     pub fn harm(&self) -> (usize, i32, i64, usize, Reverse<Age>) {
         let first = &self.victims[0];
         // Counted from the lowest priority that there is, or many pods below 0 would weigh less than few.
@@ -62,7 +62,7 @@ impl<'a> Candidate<'a> {
     }
 }
 
-/// The fewest and least important pods without which the node takes the pod.
+/// Selects the fewest and least important pods whose eviction lets the pod fit on the node.
 pub fn select<'a>(
     cycle: Cycle<'a>,
     filters: &Filters<'a>,
@@ -109,7 +109,7 @@ pub fn select<'a>(
     })
 }
 
-/// The most important pod comes first: by priority, then by age. Names make the order the same every time.
+/// Returns a sort key that puts the most important pod first: by priority, then by age. The name makes the order deterministic.
 fn importance(pod: &PodInfo) -> (Reverse<i32>, Age, &ObjectKey) {
     (Reverse(pod.priority), age(pod), &pod.key)
 }

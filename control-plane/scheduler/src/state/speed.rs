@@ -1,4 +1,4 @@
-//! How fast decisions are in a large cluster. Not a test: it prints, and is run by hand with optimisation.
+//! A benchmark of scheduling decisions in a large cluster. It only prints timings, and is run by hand with optimisation.
 
 use super::*;
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -31,7 +31,7 @@ fn pod(number: usize, spec: &Value) -> Arc<PodInfo> {
     Arc::new(PodInfo::new(Arc::new(pod)))
 }
 
-/// Nanoseconds that this thread has been on a processor: others on the machine do not count.
+/// Returns this thread's CPU time in nanoseconds, which other load on the machine does not affect.
 fn worked() -> f64 {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
     text.split(' ').next().unwrap().parse().unwrap()

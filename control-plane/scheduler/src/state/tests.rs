@@ -1,4 +1,4 @@
-//! Decisions from end to end: nodes and pods in, node names or messages out.
+//! End-to-end tests of scheduling decisions, from nodes and pods to node names or failure messages.
 
 use super::*;
 use crate::cluster_events::ClusterEvents;
@@ -84,7 +84,7 @@ fn equivalent_pods_get_the_same_message_until_something_changes() {
 }
 
 #[test]
-fn each_reason_is_counted() {
+fn failure_message_counts_the_nodes_for_each_reason() {
     let tainted = json!({"spec": {"taints": [{"key": "k", "effect": "NoSchedule"}]}});
     let nodes = [
         node("a", "1", json!({"spec": {"unschedulable": true}})),
@@ -149,7 +149,7 @@ fn host_ports_and_spread_constraints_are_kept() {
 }
 
 #[test]
-fn every_lacking_resource_is_named() {
+fn failure_message_names_every_insufficient_resource() {
     let nodes = [
         node("a", "1", json!({})),
         node(
@@ -170,7 +170,7 @@ fn every_lacking_resource_is_named() {
 }
 
 #[test]
-fn a_pod_may_name_its_nodes() {
+fn node_affinity_can_select_nodes_by_name() {
     let nodes = [node("a", "1", json!({})), node("b", "1", json!({}))];
     let on = |names: &[&str]| {
         let fields = names
@@ -276,7 +276,7 @@ fn nodes_that_have_the_image_are_preferred() {
 }
 
 #[test]
-fn what_is_remembered_of_a_node_ends_with_its_changes() {
+fn cached_results_for_a_node_are_invalidated_when_it_changes() {
     let nodes = [node("a", "4", json!({})), node("b", "4", json!({}))];
     let mut state = state(&nodes);
     for name in ["1", "2"] {
@@ -317,7 +317,7 @@ fn equal_nodes_are_chosen_round_robin() {
 }
 
 #[test]
-fn pods_that_come_help_those_who_want_company() {
+fn assigned_pods_wake_only_pods_that_wait_for_affinity() {
     let terms = json!([{"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "y"}}}]);
     for (what, is_there) in [("podAffinity", false), ("podAntiAffinity", true)] {
         let mut state = state(&[node("a", "4", json!({}))]);

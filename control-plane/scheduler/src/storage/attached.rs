@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use super::{Storage, claims_of};
 use crate::node_info::NodeInfo;
 
-/// One volume of one driver.
+/// A volume that counts against a node's limit for its driver.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Attached<'a> {
     pub driver: &'a str,
@@ -18,14 +18,14 @@ pub struct Attached<'a> {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Volume<'a> {
-    /// The driver's name for it.
+    /// An existing volume, identified by the driver's volume handle.
     Handle(&'a str),
-    /// It does not exist yet: the claim that it will be made for.
+    /// A volume that does not exist yet, identified by the claim that it will be provisioned for.
     Of(ObjectKey),
 }
 
 impl Storage {
-    /// The volume that a pod with this claim brings to its node; none if nobody counts it.
+    /// Returns the volume that a pod with this claim attaches to its node, or `None` if no limit counts it.
     pub fn attached(&self, key: &ObjectKey) -> Option<Attached<'_>> {
         let claim = self.claim(key)?;
         if let Some(volume) = volume_name(claim).and_then(|name| self.volume(name)) {

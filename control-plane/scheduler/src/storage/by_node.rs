@@ -1,8 +1,8 @@
-//! Things that only some nodes reach, found by a node's labels.
+//! An index of objects that only some nodes can reach, looked up by a node's labels.
 //!
-//! A cluster has a free disk or a pool of storage for each node, and a pod is tried on hundreds of nodes: neither may cost a
-//! walk over all of them. A thing is kept under one label that its nodes must have. That label only narrows: whoever asks
-//! still looks at the whole condition.
+//! A cluster may have a free disk or a storage pool for each node, and a pod is evaluated on hundreds of nodes, so a lookup must not scan
+//! all objects. Each object is indexed under one label that its nodes must have. That label only narrows the search: the caller still
+//! checks the full condition.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -11,19 +11,19 @@ use corev1_helpers::Labels;
 use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorTerm};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
-/// A label that a node must have, and the values that will do.
+/// A label key that a node must have, with its acceptable values. Objects are indexed under it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Anchor<'a> {
     label: &'a str,
     values: &'a [String],
 }
 
-/// Things by name, sorted by where they can be reached.
+/// Named objects, indexed by the node labels from which they can be reached.
 #[derive(Debug)]
 pub struct ByNode<T> {
-    /// Under no label: every node may reach them.
+    /// The objects without an anchor label, which any node may be able to reach.
     anywhere: BTreeMap<String, Arc<T>>,
-    /// By label, by its value, by name.
+    /// The objects with an anchor label, by label key, label value and name.
     anchored: HashMap<String, HashMap<String, BTreeMap<String, Arc<T>>>>,
 }
 
@@ -37,7 +37,7 @@ impl<T> Default for ByNode<T> {
 }
 
 impl<T> ByNode<T> {
-    /// No anchors: every node may reach it.
+    /// Inserts an object under its anchor labels. Without anchors, any node may be able to reach it.
     pub fn insert(&mut self, name: &str, anchors: &[Anchor<'_>], thing: &Arc<T>) {
         if anchors.is_empty() {
             self.anywhere.insert(name.to_owned(), thing.clone());
@@ -51,7 +51,7 @@ impl<T> ByNode<T> {
         }
     }
 
-    /// Takes the same anchors as [`insert`](Self::insert) did.
+    /// Removes an object. `anchors` must be the same that were passed to [`insert`](Self::insert).
     pub fn remove(&mut self, name: &str, anchors: &[Anchor<'_>]) {
         if anchors.is_empty() {
             self.anywhere.remove(name);
@@ -78,12 +78,12 @@ impl<T> ByNode<T> {
         self.anywhere.is_empty() && self.anchored.is_empty()
     }
 
-    /// Those that every node may reach.
+    /// Returns the objects without an anchor label, which any node may be able to reach.
     pub fn anywhere(&self) -> impl Iterator<Item = &T> {
         self.anywhere.values().map(Arc::as_ref)
     }
 
-    /// The others that a node with these labels may reach. One that has several anchors may come twice.
+    /// Returns the objects whose anchor matches these node labels. An object with several anchors may appear twice.
     pub fn anchored(&self, labels: &Labels) -> impl Iterator<Item = &T> {
         let here = self
             .anchored
@@ -93,7 +93,7 @@ impl<T> ByNode<T> {
     }
 }
 
-/// One anchor for each alternative of the selector; none if one of the alternatives names no values.
+/// Returns one anchor label for each term of the node selector, or none at all if a term requires no label values.
 pub fn anchors_of_nodes(selector: Option<&NodeSelector>) -> Vec<Anchor<'_>> {
     let terms = selector
         .into_iter()
@@ -111,7 +111,7 @@ fn anchor_of_term(term: &NodeSelectorTerm) -> Option<Anchor<'_>> {
     })
 }
 
-/// The first label that the selector gives values to.
+/// Returns the first label for which the selector requires specific values, as an anchor.
 pub fn anchor_of_labels(selector: &LabelSelector) -> Option<Anchor<'_>> {
     if let Some((label, value)) = selector.match_labels.iter().flatten().next() {
         let values = std::slice::from_ref(value);
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_finds_what_its_labels_may_reach() {
+    fn lookup_by_node_labels_finds_the_objects_that_the_node_may_reach() {
         let within = |label: &str, values: &[&str]| json!({"matchExpressions": [{"key": label, "operator": "In", "values": values}]});
         let terms = |terms: Value| json!({"nodeSelectorTerms": terms});
         let selectors = [

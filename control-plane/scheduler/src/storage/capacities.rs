@@ -10,7 +10,7 @@ use k8s_openapi::api::storage::v1::CSIStorageCapacity;
 
 use super::by_node::{Anchor, ByNode, anchor_of_labels};
 
-/// All that drivers have reported about free space, by class.
+/// The CSIStorageCapacities that drivers have reported, by storage class.
 #[derive(Debug, Default)]
 pub struct StorageCapacities(HashMap<String, ByNode<CSIStorageCapacity>>);
 
@@ -35,8 +35,8 @@ impl StorageCapacities {
         }
     }
 
-    /// Whether a node with these labels reaches a pool that has capacity for a volume of that size, when others have taken some
-    /// of its bytes `before`.
+    /// Returns whether a node with these labels reaches a pool with capacity for a volume of `size` bytes, after other volumes have taken
+    /// `before` bytes.
     pub fn has_capacity(&self, class: &str, size: i64, before: i64, labels: &Labels) -> bool {
         let Some(capacities) = self.0.get(class) else {
             return false;

@@ -1,4 +1,4 @@
-//! How claims, volumes and what stands beside them come into the cache, and which changes may help a pod that waits.
+//! Feeds claims, volumes and related objects into the scheduler's cache, and determines which waiting pods each change may help.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,12 +20,12 @@ use crate::cache::Cluster;
 use crate::cluster_events::ClusterEvents;
 use crate::event_handlers::EventHandlers;
 
-/// Whom a change of a claim or volume may help.
+/// The waiting pods that a change of a claim or volume may make schedulable.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Requeue {
     Nobody,
     UsersOf(ObjectKey),
-    /// All pods that wait for something about volumes.
+    /// All pods that wait for a storage event.
     Everyone,
 }
 
@@ -56,7 +56,7 @@ pub fn watch(handlers: &mut EventHandlers) {
     });
 }
 
-/// Wakes single pods where only these are concerned.
+/// Wakes the pods that a change may help. The users of one claim are woken individually; for all pods, the event to broadcast is returned.
 fn wake(cluster: &mut Cluster, helped: &Requeue) -> ClusterEvents {
     match helped {
         Requeue::Nobody => ClusterEvents::NONE,
@@ -170,7 +170,7 @@ impl Storage {
     }
 }
 
-/// Enters the change; returns what was there before.
+/// Applies a change to the map of known objects, and returns the previous object.
 fn apply<K>(
     known: &mut HashMap<String, Arc<K>>,
     name: String,
@@ -182,7 +182,7 @@ fn apply<K>(
     }
 }
 
-/// Whether an object is new, or differs in what matters.
+/// Returns whether the change adds an object, or changes it according to `differs`.
 fn helps<K>(change: &Change<K>, old: Option<Arc<K>>, differs: fn(&K, &K) -> bool) -> bool {
     match change {
         Change::Applied { new, .. } => old.is_none_or(|old| differs(&old, new)),
@@ -198,7 +198,7 @@ fn storage_if(helps: bool) -> ClusterEvents {
     }
 }
 
-/// What pods that use the claim depend on.
+/// Returns the properties of a claim that affect the scheduling of its pods, for comparing two versions.
 fn use_of(claim: &PersistentVolumeClaim) -> impl PartialEq + '_ {
     let phase = claim.status.as_ref().and_then(|s| s.phase.as_deref());
     (

@@ -1,4 +1,4 @@
-//! Which claims the pods on nodes use, and what is attached to the nodes besides.
+//! Tracks the claims that the pods on each node use, and the nodes' VolumeAttachments.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -6,16 +6,16 @@ use std::sync::Arc;
 use api_client::ObjectKey;
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 
-/// Numbers of pods that use a claim.
+/// The number of pods that use each claim.
 pub type Users = HashMap<ObjectKey, usize>;
 
 /// Claims and attachments by node.
 #[derive(Debug, Default)]
 pub struct InUse {
     users: Users,
-    /// The same, for the pods of each node alone.
+    /// The number of pods that use each claim, per node.
     by_node: HashMap<String, Users>,
-    /// By node and name.
+    /// The VolumeAttachments, by node and name.
     attachments: HashMap<String, HashMap<String, Arc<VolumeAttachment>>>,
 }
 

@@ -1,4 +1,4 @@
-//! What the claims of one pod ask of a node.
+//! Checks whether a node can satisfy the volume claims of one pod.
 
 use api_client::storage::{
     claim_class, is_bound, is_reachable, requested, suitable, volume_name, waits_for_consumer,
@@ -18,13 +18,13 @@ const LOST_VOLUME: &str =
     "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
 const UNBOUND: &str = "pod has unbound immediate PersistentVolumeClaims";
 
-/// A claim that waited for the pod, and the volume that it gets; none if one is to be made.
+/// An unbound claim of the pod, and the existing volume chosen for it, or `None` if one is to be provisioned.
 pub type Found<'a> = (&'a PersistentVolumeClaim, Option<&'a PersistentVolume>);
 
 /// The pod's claims, looked up once for all nodes.
 pub struct PodVolumeClaims<'a> {
     storage: &'a Storage,
-    /// The volumes that it has; none for one that does not exist.
+    /// The volumes of the pod's bound claims, with `None` for a volume that does not exist.
     bound: Vec<Option<&'a PersistentVolume>>,
     /// Claims that wait for the pod to have a node, the smallest first.
     waiting: Vec<Waiting<'a>>,
@@ -37,10 +37,11 @@ struct Waiting<'a> {
 }
 
 impl<'a> PodVolumeClaims<'a> {
-    /// None where the pod has no claims.
+    /// Looks up the pod's claims. Returns `None` if it has none.
     ///
     /// # Errors
-    /// Why no node can take the pod yet.
+    ///
+    /// Returns the reason why no node can take the pod yet.
     pub fn of(pod: &PodInfo, storage: &'a Storage) -> Result<Option<Self>, String> {
         let claims = storage.usable_claims(pod)?;
         if claims.is_empty() {
@@ -69,15 +70,16 @@ impl<'a> PodVolumeClaims<'a> {
         }))
     }
 
-    /// Whether the pod's claims get their volumes only when it has a node.
+    /// Returns whether the pod has claims that are bound only once it is scheduled.
     pub fn are_open(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// What the waiting claims get if the pod comes to the node.
+    /// Finds volumes for the pod's unbound claims on the node.
     ///
     /// # Errors
-    /// All reasons why it cannot, in upstream's words.
+    ///
+    /// Returns all reasons why the node is unsuitable, in upstream's words.
     pub fn on(&self, node: &NodeInfo) -> Result<Vec<Found<'a>>, Vec<&'static str>> {
         let unusable = self.bound.iter().find_map(|volume| match volume {
             None => Some(LOST_VOLUME),

@@ -1,7 +1,8 @@
-//! Assumed bindings of pods that have a node but are not bound yet: existing volumes, and nodes on which new ones are made.
+//! Assumed volume bindings of pods that have a node but are not bound yet: existing volumes, and the nodes for which new ones are
+//! provisioned.
 //!
-//! The API shows a binding only once it is written, and another pod may be scheduled before that. The assumption ends when
-//! the pod is bound, or when it gives up.
+//! The API shows a binding only once it is written, and another pod may be scheduled before that. The assumption ends when the pod is bound
+//! or its attempt fails.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::sync::Arc;
 use api_client::ObjectKey;
 use tokio::sync::Notify;
 
-/// A claim, and the name of the volume that it gets; none if one is to be made.
+/// A claim, and the name of the volume chosen for it, or `None` if one is to be provisioned.
 pub type AssumedBinding = (ObjectKey, Option<String>);
 
 /// All assumed bindings.
@@ -17,30 +18,30 @@ pub type AssumedBinding = (ObjectKey, Option<String>);
 pub struct Reserved {
     pods: HashMap<ObjectKey, Reservation>,
     claims: HashMap<ObjectKey, Assumed>,
-    /// Assumed volumes.
+    /// The claim that each volume is assumed to be bound to, by volume name.
     volumes: HashMap<String, ObjectKey>,
 }
 
-/// What is assumed for one pod.
+/// The assumed volume bindings of one pod.
 #[derive(Debug)]
 struct Reservation {
     node: String,
     claims: Vec<ObjectKey>,
-    /// Something about these claims, the node or the pod has changed.
+    /// Notified when the pod's claims, its node or the pod itself change.
     changed: Arc<Notify>,
 }
 
-/// What one claim gets.
+/// The assumed binding of one claim.
 #[derive(Debug)]
 pub struct Assumed {
     pub node: String,
     pub volume: Option<String>,
-    /// Several pods may share a claim.
+    /// The pods that have assumed this binding. Several pods may share a claim.
     pods: Vec<ObjectKey>,
 }
 
 impl Reserved {
-    /// Remembers what the pod gets on the node. The result signals whenever something about it changes.
+    /// Records the pod's assumed bindings on the node. The result is notified whenever something that they depend on changes.
     pub fn assume(
         &mut self,
         pod: &ObjectKey,
@@ -97,14 +98,14 @@ impl Reserved {
         self.volumes.contains_key(volume)
     }
 
-    /// Notifies those who wait for the claim.
+    /// Notifies the pods that wait for the claim to be bound.
     pub fn claim_changed(&self, claim: &ObjectKey) {
         let pods = self.claims.get(claim).into_iter().flat_map(|p| &p.pods);
         pods.filter_map(|pod| self.pods.get(pod))
             .for_each(|reservation| reservation.changed.notify_one());
     }
 
-    /// Notifies those who wait for something on the node.
+    /// Notifies the pods that wait for volumes on a node that was deleted.
     pub fn node_gone(&self, node: &str) {
         let on_node = self.pods.values().filter(|r| r.node == node);
         on_node.for_each(|reservation| reservation.changed.notify_one());

@@ -22,17 +22,17 @@ const NOT_ENOUGH_SPACE: &str = "node(s) did not have enough free storage";
 
 /// Where the volume of a waiting claim comes from.
 pub enum Source<'a> {
-    /// It is being made for this node.
+    /// A volume is already being provisioned for the node with this name.
     Made(&'a str),
-    /// It is kept for the claim: no other will do.
+    /// This volume is reserved for the claim, so no other can be used.
     Kept(&'a PersistentVolume),
-    /// Free volumes, else a new one. These are the free ones that may be reached from every node, the best first; others
-    /// are found by the node.
+    /// The claim gets a free volume, or else a new one. The list holds the free volumes that every node may be able to reach, the best
+    /// first. The others are looked up per node.
     Free(Vec<&'a PersistentVolume>),
 }
 
 impl Source<'_> {
-    /// Of the volumes that all nodes reach, nobody needs more than the best few.
+    /// Keeps only the best `enough` of the free volumes that have no node affinity, since no more can be needed.
     pub fn leave_out(&mut self, enough: usize) {
         if let Self::Free(anywhere) = self {
             let mut unconditional = 0;
@@ -47,10 +47,11 @@ impl Source<'_> {
 }
 
 impl Storage {
-    /// The pod's claims, each once.
+    /// Returns the pod's claims, without duplicates.
     ///
     /// # Errors
-    /// The first reason why the pod cannot use one of them, in upstream's words.
+    ///
+    /// Returns the first reason why the pod cannot use one of them, in upstream's words.
     pub fn usable_claims(&self, pod: &PodInfo) -> Result<Vec<&PersistentVolumeClaim>, String> {
         let mut claims: Vec<&PersistentVolumeClaim> = Vec::new();
         for (name, is_ephemeral) in claim_names(&pod.pod) {
@@ -114,7 +115,8 @@ impl Storage {
         Source::Free(suitable(claim, free).candidates().to_vec())
     }
 
-    /// Free volumes of the claim's class that only some nodes reach, a node with these labels perhaps among them.
+    /// Returns the free volumes of the claim's class that are restricted to some nodes, and that a node with these labels may be able to
+    /// reach.
     pub(super) fn free_near<'a>(
         &'a self,
         claim: &PersistentVolumeClaim,
@@ -131,7 +133,8 @@ impl Storage {
         !self.reserved.has_volume(name_of(volume))
     }
 
-    /// Whether volumes for all these claims, each with its class, can be made that a node with these labels reaches.
+    /// Checks that volumes can be provisioned for all these claims, each given with its class, where a node with these labels can reach
+    /// them.
     pub(super) fn can_make<'a>(
         &self,
         claims: impl Iterator<Item = (&'a PersistentVolumeClaim, &'a StorageClass)>,
@@ -164,7 +167,7 @@ pub fn not_found(claim: &str) -> String {
     format!("persistentvolumeclaim {claim:?} not found")
 }
 
-/// Whether the class lets volumes be made where nodes have these labels.
+/// Returns whether the class allows provisioning for nodes with these labels.
 fn allows(class: &StorageClass, labels: &Labels) -> bool {
     let holds = |label: &TopologySelectorLabelRequirement| {
         let value = labels.get(&label.key);

@@ -1,4 +1,4 @@
-//! Pods with claims, decided about as the scheduler does it.
+//! Tests that schedule pods with volume claims as the scheduler does.
 
 mod changes;
 mod limits;
@@ -42,7 +42,7 @@ fn class(name: &str, provisioner: &str, mode: &str) -> Value {
     json!({"kind": "StorageClass", "metadata": {"name": name}, "provisioner": provisioner, "volumeBindingMode": mode})
 }
 
-/// A claim of 5Gi, with changes.
+/// Builds a claim of 5Gi, with `change` merged into it.
 fn claim(name: &str, class: &str, change: Value) -> Value {
     let mut claim = json!({
         "kind": "PersistentVolumeClaim",
@@ -59,7 +59,7 @@ fn bound(name: &str, volume: &str) -> Value {
     claim(name, "static", change)
 }
 
-/// A free volume of 10Gi on a node, with changes.
+/// Builds a free volume of 10Gi on a node, with `change` merged into it.
 fn volume(name: &str, node: &str, change: Value) -> Value {
     let here = json!({"matchExpressions": [{"key": "host", "operator": "In", "values": [node]}]});
     let mut volume = json!({
@@ -124,7 +124,7 @@ impl Scheduler {
         assert_eq!(events, expect, "a new {kind}");
     }
 
-    /// Decides about one pod: the node, or why there is none.
+    /// Schedules one pod and returns its node, or why there is none.
     fn schedule(&mut self, pod: &Arc<PodInfo>) -> String {
         let now = Instant::now();
         self.0.queue.add(pod.clone(), now);
@@ -144,7 +144,7 @@ fn nodes_say(reason: &str) -> String {
     format!("0/2 nodes are available: {reason}.")
 }
 
-/// What follows the reasons is not checked here.
+/// Asserts that a pod with the claim `c` is rejected for `reason`. The rest of the message is not checked.
 #[track_caller]
 fn rejects(objects: impl IntoIterator<Item = Value>, reason: &str) {
     let outcome = outcome(objects);
@@ -152,7 +152,7 @@ fn rejects(objects: impl IntoIterator<Item = Value>, reason: &str) {
 }
 
 #[test]
-fn a_claim_that_cannot_be_used_yet_keeps_the_pod() {
+fn unusable_claim_keeps_the_pod_unschedulable() {
     let with = |change: Value| [claim("c", "now", change)];
     rejects([], "persistentvolumeclaim \"c\" not found");
     let unbound = "pod has unbound immediate PersistentVolumeClaims";
@@ -178,7 +178,7 @@ fn a_claim_that_cannot_be_used_yet_keeps_the_pod() {
 }
 
 #[test]
-fn a_bound_claim_draws_the_pod_to_its_volume() {
+fn pod_with_a_bound_claim_is_placed_where_its_volume_is() {
     assert_eq!(outcome([bound("c", "v"), volume("v", "a", json!({}))]), "a");
     assert_eq!(outcome([bound("c", "v"), volume("v", "b", json!({}))]), "b");
     rejects(
@@ -238,7 +238,7 @@ fn two_claims_of_a_pod_need_two_volumes_on_one_node() {
 }
 
 #[test]
-fn a_new_volume_is_made_where_the_class_and_the_free_space_allow_it() {
+fn volume_is_provisioned_where_the_class_and_the_capacity_allow_it() {
     let waiting = |change: Value| claim("c", "dynamic", change);
     let in_zone = |zone: &str| {
         let mut class = class("dynamic", "csi.example", "WaitForFirstConsumer");
@@ -255,7 +255,7 @@ fn a_new_volume_is_made_where_the_class_and_the_free_space_allow_it() {
 }
 
 #[test]
-fn new_volumes_go_where_there_is_capacity_for_all_of_a_pod() {
+fn pod_is_placed_where_there_is_capacity_for_all_its_new_volumes() {
     let waiting = || claim("c", "dynamic", json!({}));
     let driver = json!({"kind": "CSIDriver", "metadata": {"name": "csi.example"}, "spec": {"storageCapacity": true}});
     let pool = |name: &str, node: Value, capacity: Value| {

@@ -1,4 +1,4 @@
-//! PersistentVolumes, and which of them are free for whom.
+//! The PersistentVolumes, indexed by whether they are free or reserved for a claim.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -9,13 +9,13 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 
 use super::by_node::{Anchor, ByNode, anchors_of_nodes};
 
-/// All volumes.
+/// All PersistentVolumes, indexed by whether they are free or reserved for a claim.
 #[derive(Debug, Default)]
 pub struct Volumes {
     by_name: HashMap<String, Arc<PersistentVolume>>,
-    /// Those that name no claim, by class.
+    /// The volumes without a `claimRef`, by storage class.
     free: HashMap<String, ByNode<PersistentVolume>>,
-    /// The names of the others, by the claim that they name.
+    /// The names of the volumes that have a `claimRef`, by the claim that it names.
     kept: HashMap<ObjectKey, BTreeSet<String>>,
 }
 

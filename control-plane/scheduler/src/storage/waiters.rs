@@ -1,4 +1,4 @@
-//! Which pods without a node use which claims: a claim that changes wakes these and no others.
+//! Tracks which unscheduled pods use which claims, so that a change of a claim wakes only its pods.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Pod;
 use super::claims_of;
 use crate::changes::node_of;
 
-/// Pods by claim.
+/// The unscheduled pods that use each claim.
 #[derive(Debug, Default)]
 pub struct Waiters(HashMap<ObjectKey, BTreeSet<ObjectKey>>);
 

@@ -1,14 +1,14 @@
-//! The syntax of paths into JSON.
+//! The parser of JSONPath expressions.
 
 use serde_json::Value;
 
 use super::{JsonPath, Step};
 
-/// Paths within each other, as in filters.
+/// The maximum nesting depth of paths, which nest in filters.
 const MAX_DEPTH: u32 = 16;
 
 impl JsonPath {
-    /// `None` for what is no path.
+    /// Parses a JSONPath. Returns `None` if it is invalid.
     pub(crate) fn parse(text: &str) -> Option<JsonPath> {
         parse(text, 0)
     }
@@ -47,7 +47,7 @@ fn parse(text: &str, depth: u32) -> Option<JsonPath> {
     Some(JsonPath(steps.into()))
 }
 
-/// The name up to a character that ends it; a backslash takes the next one in.
+/// Parses a field name up to the next delimiter, and returns the remaining text. A backslash escapes the next character.
 fn field<'t>(text: &'t str, steps: &mut Vec<Step>) -> &'t str {
     let mut escaped = false;
     let mut name = String::new();
@@ -152,7 +152,7 @@ fn array<'t>(text: &'t str, steps: &mut Vec<Step>, depth: u32) -> Option<&'t str
     Some(rest)
 }
 
-/// What stands in `[?( … )]`.
+/// Parses the filter expression inside `[?( … )]`, and returns the remaining text.
 fn filter<'t>(text: &'t str, steps: &mut Vec<Step>, depth: u32) -> Option<&'t str> {
     let mut quote = None;
     let mut before = ' ';

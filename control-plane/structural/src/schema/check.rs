@@ -1,7 +1,7 @@
-//! Whether a value satisfies its schema, in upstream's words.
+//! Validates a value against its schema, with upstream's messages.
 //!
-//! An update is not blamed for what was wrong before (KEP-4008): where a value is invalid and equal to the old one in the same
-//! location, it passes. Valid values allocate nothing.
+//! Validation ratchets (KEP-4008): in an update, an invalid value passes if it equals the old value at the same location. Validating a
+//! valid value allocates nothing.
 //!
 //! Upstream: `vendor/k8s.io/kube-openapi/pkg/validation/validate`.
 
@@ -17,14 +17,14 @@ use super::compiled::{Additional, Check, Child, Node, Types, list_key};
 use super::failures::Failures;
 use super::path::Path;
 
-/// The value that stood in the same location before, with the location's own node.
+/// The value at the same location in the old object, with that location's schema node.
 #[derive(Clone, Copy)]
 struct Old<'v> {
     value: &'v Value,
     node: &'v Node,
 }
 
-/// The result of a check. The count of what was satisfied says which of several alternatives comes nearest.
+/// The result of validating a value. It counts the satisfied checks, to find the closest match among several alternatives.
 #[derive(Clone, Copy)]
 struct Outcome {
     valid: bool,
@@ -48,7 +48,8 @@ pub(super) fn check(
     failures.report(errors);
 }
 
-/// A location of the object itself, not of an alternative for it: here an old value excuses.
+/// Validates the value at a location of the object, and accepts an invalid value that equals the old one. Alternatives for a location are
+/// not ratcheted in this way.
 fn check_location(
     node: &Node,
     value: &Value,
@@ -95,10 +96,10 @@ struct Checker<'a, 'f, 'p> {
     value: &'a Value,
     old: Option<Old<'a>>,
     path: &'a Path<'a>,
-    /// `None` where only the outcome counts.
+    /// The collector of failures, or `None` if only the outcome is needed.
     failures: Option<&'f mut Failures<'p>>,
     outcome: Outcome,
-    /// Upstream reports one problem of a string at a time.
+    /// Whether a check of this string has already failed. Upstream reports only one problem per string.
     text_failed: bool,
 }
 
@@ -133,7 +134,7 @@ impl<'a> Checker<'a, '_, '_> {
         }
     }
 
-    /// Something wrong with the value itself. The message ends as given.
+    /// Records a failure of the current value. `ends` is the text that follows `PATH in body` in the message.
     fn fail(
         &mut self,
         ends: &str,
@@ -153,7 +154,7 @@ impl<'a> Checker<'a, '_, '_> {
         });
     }
 
-    /// Something that upstream ascribes to no field.
+    /// Records a failure that upstream attributes to no field.
     fn whole(&mut self, message: impl FnOnce(&str) -> String) {
         self.outcome.valid = false;
         if let Some(failures) = &mut self.failures {
@@ -355,7 +356,7 @@ impl<'a> Checker<'a, '_, '_> {
         }
     }
 
-    /// Adds what the check of a part found.
+    /// Merges the outcome of validating a part of the value.
     fn merge(&mut self, part: Outcome) {
         self.outcome.valid &= part.valid;
         self.outcome.fulfilled = self.outcome.fulfilled.saturating_add(part.fulfilled);
@@ -410,7 +411,7 @@ impl<'a> Checker<'a, '_, '_> {
         check_node(branch, self.value, self.old, self.path, None)
     }
 
-    /// Reports what is wrong with the alternative that comes nearest.
+    /// Reports the failures of the alternative that matches best.
     fn explain(&mut self, branches: &[Arc<Node>], outcomes: &[Outcome]) {
         let mut best = 0;
         for (index, outcome) in outcomes.iter().enumerate() {

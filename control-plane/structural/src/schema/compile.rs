@@ -1,5 +1,5 @@
-//! From the schema in a CRD to nodes. Equal nodes become one: real CRDs repeat the same types many times, and
-//! their versions differ little.
+//! Compiles the schema in a CRD into nodes. Equal nodes are shared, because real CRDs repeat the same types many times and their versions
+//! differ little.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt::Write;
@@ -19,7 +19,7 @@ use crate::props::{self, Props};
 /// Compiles the schemas of one CRD.
 #[derive(Debug, Default)]
 pub(crate) struct Compiler {
-    /// By their content; children are named by their addresses, which are those of equal nodes.
+    /// The nodes compiled so far, keyed by their content. The key identifies children by address, since equal children are already shared.
     nodes: HashMap<String, Arc<Node>>,
     names: HashSet<Arc<str>>,
     patterns: HashMap<String, Arc<Pattern>>,
@@ -142,7 +142,7 @@ impl Compiler {
         checks.into()
     }
 
-    /// The node itself, or an equal one that was made before.
+    /// Interns a node: returns an equal node that was compiled before, or else this one.
     fn shared(&mut self, node: Node) -> Arc<Node> {
         let content = content(&node).expect("writing to a String does not fail");
         self.nodes

@@ -1,4 +1,4 @@
-//! One node of a compiled schema. Nodes are small, and equal ones of a CRD are the same.
+//! The nodes of a compiled schema. Nodes are small, and equal nodes of one CRD are shared.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use super::expression::Rules;
 use super::format::Format;
 use super::pattern::Pattern;
 
-/// The JSON types that a value may have. None at all means any.
+/// The set of JSON types that a value may have. The empty set allows any type.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Types(u8);
 
@@ -53,7 +53,7 @@ impl Types {
         self.0 & other.0 != 0
     }
 
-    /// As messages name it.
+    /// Returns the type's name as error messages show it.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Types::STRING => "string",
@@ -72,60 +72,60 @@ impl Types {
     }
 }
 
-/// What a node says beside its type.
+/// The boolean properties of a schema node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Flags {
     pub nullable: bool,
-    /// `x-kubernetes-preserve-unknown-fields`
+    /// Whether `x-kubernetes-preserve-unknown-fields` is set.
     pub preserve: bool,
-    /// `x-kubernetes-embedded-resource`
+    /// Whether `x-kubernetes-embedded-resource` is set.
     pub embedded: bool,
-    /// `x-kubernetes-map-type: atomic`
+    /// Whether `x-kubernetes-map-type` is `atomic`.
     pub atomic_map: bool,
     /// This node or one below it has a default.
     pub defaults: bool,
-    /// One below it, or this one, is an embedded resource.
+    /// Whether this node or one below it is an embedded resource.
     pub embeds: bool,
-    /// This list or one below is a set or a map.
+    /// Whether this node or one below it is a list of type `set` or `map`.
     pub unique: bool,
     /// This node or one below it has `x-kubernetes-validations`.
     pub rules: bool,
 }
 
-/// `additionalProperties`
+/// The compiled form of a schema's `additionalProperties`.
 #[derive(Debug, Clone)]
 pub(crate) enum Additional {
     Unset,
-    /// Neither a schema nor a rejection.
+    /// Additional properties are allowed, and have no schema.
     Any,
     Forbidden,
     Schema(Arc<Node>),
 }
 
-/// One node.
+/// One node of a compiled structural schema.
 #[derive(Debug)]
 pub(crate) struct Node {
     pub types: Types,
     pub flags: Flags,
     pub format: Option<Format>,
     pub list_type: Option<ListType>,
-    /// Sorted by name.
+    /// The schemas of the object's properties, sorted by name.
     pub properties: Box<[(Arc<str>, Arc<Node>)]>,
     pub additional: Additional,
     pub items: Option<Arc<Node>>,
-    /// Without what the schema would prune.
+    /// The default value, pruned by the schema.
     pub default: Option<Box<Value>>,
-    /// Of the default with the defaults within it; zero without one.
+    /// The size of the default value including its nested defaults, or zero if there is no default.
     pub default_size: Size,
-    /// `x-kubernetes-list-map-keys`
+    /// The list's `x-kubernetes-list-map-keys`.
     pub keys: Box<[String]>,
-    /// In the order in which they are checked.
+    /// The constraints on the value, in the order in which they are checked.
     pub checks: Box<[Check]>,
-    /// `x-kubernetes-validations`
+    /// The CEL rules from `x-kubernetes-validations`.
     pub rules: Option<Box<Rules>>,
 }
 
-/// What a value must satisfy beyond its type.
+/// A constraint that a value must satisfy in addition to its type.
 #[derive(Debug)]
 pub(crate) enum Check {
     AnyOf(Box<[Arc<Node>]>),
@@ -147,11 +147,11 @@ pub(crate) enum Check {
     Required(Box<[Arc<str>]>),
 }
 
-/// What the schema says of a field of an object.
+/// The schema of one field of an object, if it has one.
 pub(crate) enum Child<'s> {
     Property(&'s Arc<Node>),
     Entry(&'s Arc<Node>),
-    /// Allowed, but nothing is known of it.
+    /// The field is allowed, but has no schema.
     Any,
     Unknown,
 }
@@ -166,7 +166,7 @@ impl<'s> Child<'s> {
 }
 
 impl Node {
-    /// The node of a schema that says nothing.
+    /// Returns the node of an empty schema, which has no constraints.
     pub(crate) fn empty() -> Node {
         Node {
             types: Types::ANY,

@@ -1,4 +1,5 @@
-//! What a schema does to an object: unknown fields and meaningless nulls go, embedded metadata is decoded, defaults come.
+//! Prunes and defaults an object by its schema: removes unknown fields and meaningless nulls, decodes embedded metadata, and applies
+//! defaults.
 //!
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apiserver/schema/pruning`.
 
@@ -12,13 +13,13 @@ use serde_json::{Map, Value};
 use super::compiled::{Child, Node};
 use super::path::{OBJECT, Path};
 
-/// Unknown fields that are reported of one object. An object can have one for every few bytes.
+/// The maximum number of unknown fields reported for one object, which could have one for every few bytes.
 const MAX_REPORTED: usize = 100;
 
-/// Integers below this one are exact as floats.
+/// The bound below which floats represent every integer exactly.
 const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
 
-/// What every resource has. The schema does not prune it.
+/// Returns whether `name` is one of the fields that every resource has, which are never pruned.
 fn is_meta(name: &str) -> bool {
     matches!(name, "apiVersion" | "kind" | "metadata")
 }
@@ -29,7 +30,7 @@ pub(super) fn object_meta() -> TypeId {
         .expect("ObjectMeta is a built-in type")
 }
 
-/// Takes out of an object what its schema does not know; returns the paths of that, sorted.
+/// Prunes the fields that the schema does not know from an object, and returns their paths, sorted.
 pub(super) fn prune_object(object: &mut Value, root: &Node, keep_nulls: bool) -> Vec<String> {
     let mut pruner = Pruner {
         unknown: Some(Vec::new()),
@@ -43,7 +44,7 @@ pub(super) fn prune_object(object: &mut Value, root: &Node, keep_nulls: bool) ->
     unknown
 }
 
-/// Takes out of a value what its schema does not know; nulls stay.
+/// Prunes the fields that the schema does not know from a value. Nulls are kept.
 pub(super) fn prune(value: &mut Value, node: &Node) {
     let mut pruner = Pruner {
         unknown: None,
@@ -58,7 +59,7 @@ struct Pruner {
 }
 
 impl Pruner {
-    /// `kept`: what is unknown in this list stays, because the schema above says so.
+    /// Prunes one value. `kept` means that unknown fields are preserved, because the schema of an enclosing list says so.
     fn value(&mut self, value: &mut Value, node: Option<&Node>, kept: bool, path: &Path<'_>) {
         match (value, node) {
             (Value::Object(map), Some(node)) => {
@@ -192,7 +193,7 @@ fn replace_null(value: &mut Value, node: &Node) {
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Malformed {
     Reject,
-    /// Objects from the store may have been written before anybody looked.
+    /// Drop the malformed metadata. Objects from the store may have been written before it was validated.
     Drop,
 }
 
@@ -224,7 +225,7 @@ pub(super) fn decode_metadata(
     }
 }
 
-/// What of metadata can be decoded.
+/// Decodes metadata one field at a time, and keeps only the fields that are well-formed.
 fn field_by_field(metadata: Value) -> Value {
     let Value::Object(fields) = metadata else {
         return Value::Object(Map::new());
@@ -240,10 +241,12 @@ fn field_by_field(metadata: Value) -> Value {
     Value::Object(kept)
 }
 
-/// Checks and decodes what the embedded resources of an object have as resources; adds unknown fields.
+/// Checks and decodes the `apiVersion`, `kind` and `metadata` of the resources embedded in a value, and adds their unknown fields to
+/// `unknown`.
 ///
 /// # Errors
-/// Upstream's words about the first malformed one, unless it is dropped.
+///
+/// Returns upstream's error for the first malformed resource, unless `malformed` says to drop it.
 pub(super) fn coerce(
     value: &mut Value,
     node: &Node,
@@ -327,7 +330,7 @@ fn coerce_resource(
     }
 }
 
-/// Takes out of an object what its schema does not know, and decodes the metadata in it; returns what is gone.
+/// Prunes the fields that the schema does not know from an object, and decodes the metadata in it. Returns the pruned fields.
 pub(super) fn fit(
     object: &mut Value,
     root: &Node,
@@ -357,7 +360,8 @@ pub(super) fn fit(
     Ok(found)
 }
 
-/// The root is a resource without being marked as one: its own metadata is decoded already.
+/// Decodes the metadata of the resources embedded below the root. The root is a resource too, though not marked as one, and its own
+/// metadata is already decoded.
 fn coerce_below(
     object: &mut Value,
     root: &Node,

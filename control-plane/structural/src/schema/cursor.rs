@@ -1,4 +1,4 @@
-//! What server-side apply asks of a location in an object: how its values merge.
+//! Tells server-side apply how the values at each location of a custom resource merge.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::compiled::{Additional, Child, Node, Types};
 
-/// A location in an object.
+/// A location in a custom resource, with the schema that applies there.
 #[derive(Debug, Clone, Copy)]
 pub struct Cursor<'s> {
     kind: Kind<'s>,
@@ -17,7 +17,7 @@ pub struct Cursor<'s> {
 
 #[derive(Debug, Clone, Copy)]
 enum Kind<'s> {
-    /// An object with metadata of its own: the whole one, or an embedded one.
+    /// An object with its own metadata: the whole custom resource, or an embedded one.
     Resource(&'s Node),
     Node(&'s Node),
     Untyped,
@@ -29,11 +29,11 @@ enum Kind<'s> {
 /// How values at a location merge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Merge<'s> {
-    /// One value. The name in messages is `string`, `numeric`, `boolean` or empty for any.
+    /// A scalar. Its type name in messages is `string`, `numeric`, `boolean`, or empty for any.
     Scalar(&'static str),
     /// A list with its keys, which only [`ListType::Map`] has.
     List(ListType, &'s [String]),
-    /// Fields or entries.
+    /// A struct or map, which merges entry by entry unless it is atomic.
     Map { atomic: bool },
     /// The schema says nothing: maps merge by entry, lists are atomic.
     Untyped,
@@ -71,7 +71,7 @@ impl<'s> Cursor<'s> {
         }
     }
 
-    /// How values merge here.
+    /// Returns how the values at this location merge.
     pub fn merge(self) -> Merge<'s> {
         let node = match self.kind {
             Kind::Resource(node) => {
@@ -120,7 +120,7 @@ impl<'s> Cursor<'s> {
         }
     }
 
-    /// The field or entry of that name.
+    /// Returns the cursor for the field or map entry called `name`.
     pub fn entry(self, name: &str) -> Cursor<'s> {
         if let Kind::Resource(_) = self.kind {
             match name {
@@ -135,7 +135,7 @@ impl<'s> Cursor<'s> {
         }
     }
 
-    /// Any item of this list.
+    /// Returns the cursor for the items of this list.
     pub fn item(self) -> Cursor<'s> {
         match self.node().and_then(|node| node.items.as_ref()) {
             Some(node) => self.below(node),

@@ -10,12 +10,12 @@ use serde_json::Value;
 
 use super::compiled::{Child, Node};
 
-/// Bytes of a request's body.
+/// The maximum size of a request's body, in bytes.
 const MAX_BYTES: usize = 3 << 20;
-/// What defaults may add to any object, which is not measured then.
+/// The number of bytes that defaults may add to any object without its total size being measured.
 const UNMEASURED_BYTES: usize = 4 << 10;
 
-/// What is said of a value that would be too large.
+/// Returns the error message for a value that its defaults would make too large.
 pub(super) fn too_large() -> String {
     format!(
         "with the defaults of its schema it would have more than {MAX_BYTES} bytes or {MAX_VALUES} values"
@@ -61,7 +61,7 @@ impl Size {
         }
     }
 
-    /// Of a value with its defaults. Beyond the limit it is only known to be beyond it.
+    /// Computes the size of a value with its defaults applied. A size above the limit is not exact.
     pub(super) fn filled(value: &Value, node: &Node) -> Size {
         let mut size = Size::of(value);
         size.add_defaults(value, node);
@@ -72,7 +72,7 @@ impl Size {
         self.values > MAX_VALUES || self.bytes > MAX_BYTES
     }
 
-    /// Adds what `complete::fill` would.
+    /// Adds the size of the defaults that `complete::fill` would apply to `value`.
     fn add_defaults(&mut self, value: &Value, node: &Node) {
         if !node.flags.defaults || self.is_too_large() {
             return;

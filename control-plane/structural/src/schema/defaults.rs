@@ -10,7 +10,7 @@ use super::complete::{Malformed, coerce, prune};
 use super::{check, default_size, embedded, evaluate};
 use crate::props::Props;
 
-/// What is said of a default that its schema would prune.
+/// The error message for a default that has fields which its schema would prune.
 pub(crate) const UNKNOWN_FIELDS: &str = "must not have unknown fields";
 
 /// Checks the defaults of `schema` and all below it; `node` is what was compiled from it. Entries of maps have no defaults of
@@ -62,7 +62,7 @@ pub(super) fn check_defaults(
     }
 }
 
-/// No value is of a type that does not exist.
+/// Rejects a default whose schema names a type that does not exist, since no value can have that type.
 fn check_unknown_type(
     default: &Value,
     expected: &str,

@@ -1,4 +1,4 @@
-//! Objects within objects (`x-kubernetes-embedded-resource`) have valid types and metadata.
+//! Validates the type and metadata of embedded resources (`x-kubernetes-embedded-resource`).
 //!
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apiserver/schema/objectmeta`.
 
@@ -47,7 +47,7 @@ pub(super) fn check_embedded(
     }
 }
 
-/// Checks what a whole object has beside its own fields.
+/// Validates the `apiVersion`, `kind` and `metadata` of an embedded resource.
 pub(super) fn check_resource(
     map: &Map<String, Value>,
     path: &FieldPath<'_>,

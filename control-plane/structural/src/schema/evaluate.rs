@@ -1,7 +1,7 @@
-//! Evaluates the rules of a schema on an object.
+//! Evaluates the CEL rules of a schema on an object.
 //!
-//! Rules see the value of their location as `self`, and on updates the old one as `oldSelf` where the two can be shown to belong
-//! together. A rule that was broken before is no error as long as its value stays (KEP-4008), but the user is warned.
+//! A rule sees the value at its location as `self`. In an update it sees the old value as `oldSelf`, if the two can be correlated. A rule
+//! that was already violated is not an error as long as its value is unchanged (KEP-4008), but the user is warned.
 //!
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apiserver/schema/cel`.
 
@@ -15,27 +15,27 @@ use super::compiled::{Child, Node, list_key};
 use super::expression::{Compiled, Reason, Rule};
 use super::path::{EMPTY_PATH, OBJECT};
 
-/// Bytes that a message may have which an expression makes.
+/// The maximum size of a message that a rule's `messageExpression` produces.
 const MAX_MESSAGE_BYTES: usize = 5 * 1024;
 
-/// Broken rules that a user is warned of though they were broken before.
+/// The maximum number of warnings about rules that were already violated before an update.
 const MAX_WARNINGS: usize = 100;
 
-/// No rule follows.
+/// The signal that evaluation must stop, so that no further rule runs.
 struct Stop;
 
-/// A value with the one that stood in its place before.
+/// A value paired with the value at the same location in the old object.
 #[derive(Clone, Copy)]
 struct Pair<'v> {
     new: &'v Value,
     old: &'v Value,
 }
 
-/// What says whether a broken rule was broken before.
+/// The values that decide whether a violated rule was already violated before the update.
 #[derive(Clone, Copy, Default)]
 struct RatchetState<'v> {
     here: Option<Pair<'v>>,
-    /// The nearest location above that has an old value.
+    /// The nearest ancestor that has an old value.
     above: Option<Pair<'v>>,
 }
 
@@ -60,7 +60,7 @@ struct Evaluation<'e> {
     budget: Budget,
 }
 
-/// Evaluates all rules of an object; returns messages about rules that were broken before.
+/// Evaluates all rules on an object. Returns warnings for the rules that were already violated before the update.
 pub(super) fn evaluate(
     root: &Node,
     object: &Value,
@@ -79,7 +79,7 @@ pub(super) fn evaluate(
     evaluation.warnings
 }
 
-/// Evaluates all rules of a default value, as a new one and as one that has not changed.
+/// Evaluates all rules on a default value, both as a new value and as an unchanged one.
 pub(super) fn evaluate_default(
     node: &Node,
     value: &Value,
@@ -260,7 +260,7 @@ impl Evaluation<'_> {
         Ok(())
     }
 
-    /// Why a rule is broken, as its own expression or text says.
+    /// Returns the message for a violated rule, from its `messageExpression` or its `message`.
     fn message<'v>(
         &mut self,
         rule: &'v Rule,
@@ -306,7 +306,7 @@ impl Evaluation<'_> {
     }
 }
 
-/// The root of an object has a name of its own in upstream's errors.
+/// Gives an error at the root of an object the field name that upstream uses for an empty path.
 fn named(mut error: FieldError) -> FieldError {
     if error.field.is_empty() {
         error.field = EMPTY_PATH.to_owned();

@@ -1,4 +1,4 @@
-//! Rules that a schema states as expressions (`x-kubernetes-validations`): what they need to know of it, and their programs.
+//! The CEL rules of a schema (`x-kubernetes-validations`): their type environment and their compiled programs.
 
 use std::sync::{Arc, OnceLock};
 
@@ -11,7 +11,7 @@ use crate::field_path::resolve;
 use crate::metrics::COMPILATION;
 use crate::props::Props;
 
-/// Why a broken rule says that an object is wrong.
+/// The `reason` of a rule: the type of the field error that its violation produces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reason {
     Invalid,
@@ -27,14 +27,14 @@ pub(crate) struct Rule {
     pub message: Box<str>,
     pub message_expression: Box<str>,
     pub reason: Reason,
-    /// Where errors are shown, below the rule's own location; empty for that location.
+    /// The field at which errors are reported, relative to the rule's location. Empty means that location itself.
     pub field: Box<str>,
-    /// `optionalOldSelf`, where it is given.
+    /// The rule's `optionalOldSelf`, if it is set.
     pub optional_old: Option<bool>,
 }
 
 impl Rule {
-    /// `schema` is the one that has the rule.
+    /// Parses a rule. `schema` is the schema that declares it.
     pub(crate) fn new(rule: &Value, schema: Props<'_>) -> Rule {
         let rule = Props(rule);
         let field = match rule.text("fieldPath") {
@@ -56,7 +56,7 @@ impl Rule {
         }
     }
 
-    /// What messages call the rule by.
+    /// Returns the text by which error messages identify the rule.
     pub(crate) fn name(&self) -> &str {
         match &*self.message {
             "" => self.expression.trim(),
@@ -136,7 +136,7 @@ fn compile(rule: &Rule, node: &Node, resource: bool) -> Compiled {
     })
 }
 
-/// Calls `use_it` with what a rule at `node` may use; without anything where the node has no type.
+/// Calls `use_it` with the CEL environment of a rule at `node`, or with `None` if the node has no type.
 pub(crate) fn with_environment<T>(
     node: &Node,
     resource: bool,

@@ -1,4 +1,4 @@
-//! What checks found wrong, each thing once, as far as a response reports it.
+//! Collects validation failures without duplicates, up to the number that a response reports.
 
 use std::collections::HashSet;
 
@@ -6,7 +6,7 @@ use api_machinery::{FieldError, FieldErrors, FieldPath};
 
 use super::path::{EMPTY_PATH, Path};
 
-/// Failures that are kept while a value is checked; a response reports fewer.
+/// The maximum number of failures kept while a value is validated. A response reports fewer.
 const MAX_FAILURES: usize = 2000;
 
 /// Failures of one value, relative to where its check began.
@@ -14,7 +14,7 @@ const MAX_FAILURES: usize = 2000;
 pub(super) struct Failures<'p> {
     /// The field in which the check began; empty for the object itself.
     prefix: &'p str,
-    /// With the text that says whether it is the same.
+    /// The failures found so far, each with the message by which duplicates are detected.
     found: Vec<(String, FieldError)>,
 }
 
@@ -34,7 +34,7 @@ impl<'p> Failures<'p> {
         self.found.truncate(length);
     }
 
-    /// Something wrong at `path`. `make` gets the field's full path.
+    /// Records a failure at `path`. `make` receives the field's full path.
     pub(super) fn at(
         &mut self,
         path: &Path<'_>,
@@ -56,7 +56,7 @@ impl<'p> Failures<'p> {
         self.found.push((message, error));
     }
 
-    /// Something that upstream ascribes to no field below the start of the check.
+    /// Records a failure that upstream attributes to no field below the start of the check.
     pub(super) fn whole(&mut self, message: String) {
         self.at(&Path::ROOT, message, |field, message| {
             FieldError::invalid(field, "", message)

@@ -1,4 +1,4 @@
-//! `format` of strings and numbers. What is accepted is what upstream's checks accept, which is more than the standards do.
+//! The `format` of strings and numbers. It accepts what upstream's checks accept, which is more than the standards allow.
 //!
 //! Upstream: `vendor/k8s.io/kube-openapi/pkg/validation/strfmt`.
 
@@ -9,7 +9,7 @@ use regex::Regex;
 
 macro_rules! formats {
     ($($name:ident $text:literal $(| $other:literal)* => $check:expr,)*) => {
-        /// A known format.
+        /// An OpenAPI `format` that validation knows.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub(crate) enum Format {
             Int32,
@@ -20,7 +20,7 @@ macro_rules! formats {
         }
 
         impl Format {
-            /// The format of a string; dashes do not count.
+            /// Looks up a string format by its name, ignoring dashes.
             fn of_string(text: &str) -> Option<Format> {
                 match text.replace('-', "").as_str() {
                     $($text $(| $other)* => Some(Format::$name),)*
@@ -28,7 +28,7 @@ macro_rules! formats {
                 }
             }
 
-            /// Whether a string has this format. Formats of numbers say nothing about strings.
+            /// Returns whether a string has this format. Number formats accept every string.
             pub(crate) fn accepts(self, text: &str) -> bool {
                 match self {
                     $(Format::$name => {
@@ -85,7 +85,7 @@ impl Format {
         }
     }
 
-    /// As messages name it.
+    /// Returns the format's name as error messages show it.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Format::Int32 => "int32",
@@ -152,7 +152,8 @@ fn is_label(text: &str) -> bool {
         && !text.ends_with('-')
 }
 
-/// Letters and symbols of any script count; the last of several labels has no digits.
+/// Returns whether the text is a host name. Letters and symbols of any script are allowed, and the last of several labels may have no
+/// digits.
 fn is_hostname(text: &str) -> bool {
     static SYMBOL: LazyLock<Regex> = LazyLock::new(|| fixed(r"^[a-zA-Z0-9\p{S}\p{L}]$"));
     static LETTER: LazyLock<Regex> = LazyLock::new(|| fixed(r"^\p{L}$"));
@@ -183,7 +184,8 @@ fn is_hostname(text: &str) -> bool {
     }
 }
 
-/// Go's `net/mail` address: `a@example.com`, or with a name before it in angle brackets.
+/// Returns whether the text is an address as Go's `net/mail` parses it: `a@example.com`, or a name followed by the address in angle
+/// brackets.
 fn is_email(text: &str) -> bool {
     let text = text.trim_matches([' ', '\t']);
     let address = match text
@@ -209,7 +211,7 @@ fn is_email(text: &str) -> bool {
     (atom(local) || quoted(local)) && (atom(domain) || literal)
 }
 
-/// Go's `url.ParseRequestURI`: with a scheme, or an absolute path.
+/// Returns whether Go's `url.ParseRequestURI` would accept the text: a URI with a scheme, or an absolute path.
 fn is_request_uri(text: &str) -> bool {
     if text.bytes().any(|b| b < 0x20 || b == 0x7f) || text.is_empty() {
         return false;
@@ -264,7 +266,7 @@ fn is_unescapable(path: &str) -> bool {
     parts.all(|part| part.len() >= 2 && part.bytes().take(2).all(|b| b.is_ascii_hexdigit()))
 }
 
-/// `sloppy` lets numbers of an IPv4 address begin with zeros.
+/// Returns whether the text is an IP address. `sloppy` allows leading zeros in the numbers of an IPv4 address.
 fn is_address(text: &str, sloppy: bool) -> bool {
     let dotted = |text: &str| {
         let parts: Vec<&str> = text.split('.').collect();
@@ -288,7 +290,7 @@ fn is_cidr(text: &str) -> bool {
     is_address(address, true) && number && bits.parse::<u32>().is_ok_and(|bits| bits <= most)
 }
 
-/// Six, eight or twenty bytes, by colons, dashes or dots.
+/// Returns whether the text is a MAC address of six, eight or twenty bytes, separated by colons, dashes or dots.
 fn is_mac(text: &str) -> bool {
     let by = |separator: char, digits: usize| {
         let parts: Vec<&str> = text.split(separator).collect();
@@ -404,7 +406,7 @@ fn is_date(text: &str) -> bool {
     (1..=days).contains(&day)
 }
 
-/// A date, `T`, and a time with a zone. Seconds may have any fraction.
+/// Returns whether the text is a date, `T`, and a time with a zone. The seconds may have any fraction.
 fn is_date_time(text: &str) -> bool {
     static TIME: LazyLock<Regex> = LazyLock::new(|| {
         fixed(r"^([0-9]{2}):([0-9]{2}):([0-9]{2})(.[0-9]+)?(z|([+-][0-9]{2}:[0-9]{2}))$")
@@ -420,7 +422,7 @@ fn is_date_time(text: &str) -> bool {
             .is_some_and(|found| &found[1] <= "23" && &found[2] <= "59" && &found[3] <= "59")
 }
 
-/// Go's durations, and numbers with a unit anywhere in the text: `1 hour`, `P1D`.
+/// Returns whether the text is a Go duration, or contains a number with a unit anywhere: `1 hour`, `P1D`.
 fn is_duration(text: &str) -> bool {
     component_helpers::parse_strfmt_duration(text).is_some()
 }
@@ -430,7 +432,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn upstreams_ideas_of_formats() {
+    fn formats_accept_the_same_strings_as_upstream() {
         for (format, yes, no) in [
             ("date", "2024-02-29", "2023-02-29"),
             ("date-time", "2026-01-02T03:04:05Z", "2026-01-02"),

@@ -1,5 +1,5 @@
-//! The schemas of a CRD, compiled when one of them is first needed: of the many kinds that software defines, few are
-//! used, and a compiled schema takes more memory than its text, which the server holds anyway.
+//! The schemas of a CRD, compiled when one of them is first needed. Few of the many kinds that software defines are used, and a compiled
+//! schema takes more memory than its text, which the server holds anyway.
 
 use std::sync::{Arc, OnceLock};
 
@@ -14,7 +14,7 @@ use crate::props::Props;
 pub(crate) struct Schemas {
     /// The stored CRD.
     crd: Bytes,
-    /// One per version, in the order of `spec.versions`. Equal parts of them are shared.
+    /// The compiled schema of each version, in the order of `spec.versions`. Equal parts are shared.
     nodes: OnceLock<Box<[Arc<Node>]>>,
 }
 

@@ -74,7 +74,7 @@ fn check_keys(items: &[Value], keys: &[String], path: &FieldPath<'_>, errors: &m
     }
 }
 
-/// The index of every value's first repetition.
+/// Returns the index of the second occurrence of each value that is repeated.
 fn repeated(items: &[Value]) -> Vec<usize> {
     if items.len() < 2 {
         return Vec::new();
@@ -88,12 +88,12 @@ fn repeated(items: &[Value]) -> Vec<usize> {
     items.iter().enumerate().filter_map(again).collect()
 }
 
-/// The first item that stood before.
+/// Returns the index of the first item that repeats an earlier one.
 pub(super) fn first_repeated(items: &[Value]) -> Option<usize> {
     repeated(items).first().copied()
 }
 
-/// Text that is equal for equal values: fields sorted.
+/// Serializes a value with sorted fields, so that equal values give equal text.
 fn canonical(value: &Value) -> String {
     match value {
         Value::Object(_) | Value::Array(_) => {

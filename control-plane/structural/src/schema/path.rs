@@ -1,6 +1,6 @@
-//! Where in an object something is, in the words of messages about values: `spec.ports[0].name`.
+//! The path to a value in an object, as validation messages write it: `spec.ports[0].name`.
 //!
-//! A chain of borrowed steps: nothing is allocated until something is wrong.
+//! A path is a chain of borrowed steps, so nothing is allocated until an error is reported.
 
 use std::fmt;
 
@@ -68,7 +68,7 @@ impl fmt::Display for Path<'_> {
     }
 }
 
-/// How upstream names a path that has no steps.
+/// The text that upstream prints for an empty field path.
 pub(crate) const EMPTY_PATH: &str = "<nil>";
 
 /// The root of an object as a [`FieldPath`]: fields below it have no dot.

@@ -22,10 +22,11 @@ impl Pattern {
         &self.text
     }
 
-    /// Whether it matches anywhere in the text.
+    /// Returns whether the pattern matches anywhere in the text.
     ///
     /// # Errors
-    /// Go's words about an expression that does not compile.
+    ///
+    /// Returns Go's error message if the expression does not compile.
     pub(crate) fn matches(&self, text: &str) -> Result<bool, RegexpError> {
         let regexp = self.regexp.get_or_init(|| Regexp::new(&self.text));
         regexp.as_ref().map_err(Clone::clone)?.is_match(text)

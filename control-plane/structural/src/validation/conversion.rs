@@ -87,7 +87,7 @@ fn validate_client(
     }
 }
 
-/// What is wrong with certificate authorities in base64, if there are any.
+/// Returns the problem with a base64-encoded CA bundle, if it is set and invalid.
 pub(super) fn authorities_problem(authorities: &str) -> Option<&'static str> {
     const BEGIN: &str = "LS0tLS1CRUdJTi"; // "-----BEGIN " without its last bits
     let malformed = !authorities.is_empty() && !authorities.contains(BEGIN);

@@ -1,4 +1,4 @@
-//! The expressions of a schema's rules: whether they can be read, and what they may cost.
+//! Validates the CEL expressions of a schema's rules: they must compile, and stay within the cost limits.
 
 use api_machinery::{FieldError, FieldErrors, FieldPath};
 use cel::{Checked, Schema as _};
@@ -7,13 +7,13 @@ use super::internal_form;
 use crate::props::{Additional, Props};
 use crate::schema::{Node, Rule, with_environment};
 
-/// What one rule may cost at worst.
+/// The limit on the estimated worst-case cost of one rule.
 const MAX_COST: u64 = 10_000_000;
-/// What all rules of a schema may cost together.
+/// The limit on the estimated total cost of all rules of a schema.
 const MAX_TOTAL_COST: u64 = 100_000_000;
-/// Bytes of a request.
+/// The maximum size of a request, in bytes.
 const MAX_REQUEST_BYTES: i64 = 3 * 1024 * 1024;
-/// The most expensive rules that are named when all together cost too much.
+/// The number of most expensive rules that the error names when the total cost exceeds its limit.
 const MAX_NAMED: usize = 4;
 
 /// Checks the expressions of a schema and all within it.
@@ -50,19 +50,19 @@ pub(super) fn validate(
     }
 }
 
-/// Where a schema stands.
+/// The position of a schema within the root schema, as far as it affects its rules.
 #[derive(Clone, Copy)]
 struct Location<'p> {
-    /// How often its values can occur in an object; `None` where nothing says.
+    /// The maximum number of times that the schema's values can occur in an object, or `None` if that is unbounded.
     times: Option<u64>,
-    /// The list above whose items cannot be shown to be the same as before.
+    /// The path of the enclosing list whose items cannot be correlated with their old values, if there is one.
     unrelated: Option<&'p FieldPath<'p>>,
     root: bool,
 }
 
 struct Walk<'a> {
     errors: &'a mut FieldErrors,
-    /// Whether one expression can be too expensive.
+    /// Whether the cost limit for a single expression is enforced.
     limited: bool,
     total: u64,
     expensive: Vec<(u64, String)>,
@@ -209,7 +209,7 @@ impl Walk<'_> {
     }
 }
 
-/// An expression that can be read and has the right type.
+/// Checks that an expression compiled, has the result type `type_name`, and can be turned into a program.
 fn check<'s>(
     read: Result<Checked<'s>, cel::Issues>,
     type_name: &str,

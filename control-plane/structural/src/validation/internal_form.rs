@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use super::version::VersionSpec;
 use crate::props::Props;
 
-/// What a field of `JSONSchemaProps` holds.
+/// The type of a field of `JSONSchemaProps`.
 #[derive(Clone, Copy)]
 enum Kind {
     Text,
@@ -22,7 +22,7 @@ enum Kind {
     Rules,
 }
 
-/// Go's name, the name in JSON, what it holds; in Go's order.
+/// The fields of `JSONSchemaProps` in Go's order, each with its Go name, its JSON name and its type.
 const FIELDS: &[(&str, &str, Kind)] = &[
     ("ID", "id", Kind::Text),
     ("Schema", "$schema", Kind::Text),
@@ -101,7 +101,7 @@ fn sorted<'v>(map: &'v Map<String, Value>, value: impl Fn(&'v Value) -> Value) -
     Value::Object(entries.collect())
 }
 
-/// A schema.
+/// Converts a schema to upstream's internal form, as error messages show it.
 pub(super) fn schema(props: Props<'_>) -> Value {
     let all = |list: &Value| {
         let list = list.as_array().into_iter().flatten();
@@ -145,7 +145,7 @@ pub(super) fn schema(props: Props<'_>) -> Value {
     Value::Object(FIELDS.iter().map(field).collect())
 }
 
-/// One of `x-kubernetes-validations`.
+/// Converts one rule of `x-kubernetes-validations` to upstream's internal form.
 pub(super) fn rule(rule: &Value) -> Value {
     let rule = Props(rule);
     json!({
@@ -181,7 +181,7 @@ fn subresources(subresources: Props<'_>) -> Value {
     json!({"Status": subresources.get("status"), "Scale": scale})
 }
 
-/// `spec.versions`, without what all versions have in common.
+/// Converts `spec.versions` to upstream's internal form, without the fields that all versions share.
 pub(super) fn versions(versions: &[VersionSpec<'_>]) -> Value {
     let unless_empty = |list: &[Value], one: fn(&Value) -> Value| match list {
         [] => Value::Null,

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::props::Props;
 use crate::schema::Format;
 
-/// Checks names where they are set.
+/// Validates those names of a custom resource that are set.
 pub(super) fn validate_names(names: Props<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for field in ["plural", "singular"] {
         check_label(&path.child(field), names.text(field), errors);
@@ -46,7 +46,7 @@ pub(super) fn validate_names(names: Props<'_>, path: &FieldPath<'_>, errors: &mu
     }
 }
 
-/// A label by RFC 1035, if there is one at all.
+/// Validates a name as an RFC 1035 label, unless it is empty.
 pub(super) fn check_label(path: &FieldPath<'_>, name: &str, errors: &mut FieldErrors) {
     let wrong = dns_1035_label_errors(name);
     if !name.is_empty() && !wrong.is_empty() {
@@ -73,7 +73,7 @@ pub(super) enum Approval {
     Bypassed,
 }
 
-/// What the annotation says, in upstream's words.
+/// Returns the state of a CRD's approval annotation, with upstream's message for it.
 pub(super) fn approval(object: &Value) -> (Approval, String) {
     const MORE: &str = "see https://github.com/kubernetes/enhancements/pull/1111";
     let given = object.annotation(APPROVED).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! The patterns of one CRD together must be cheap to read and to keep. Each is checked by itself with its schema.
+//! Limits the total cost of compiling and keeping the `pattern` expressions of one CRD. Each pattern is also validated on its own with its
+//! schema.
 
 use std::collections::HashSet;
 
@@ -7,12 +8,12 @@ use cel::Regexp;
 
 use super::spec::Spec;
 
-/// The size of all different patterns: 9,000 usual ones, or 600 like `\pL{253}`.
+/// The limit on the total size of a CRD's distinct patterns. It allows 9,000 usual ones, or 600 like `\pL{253}`.
 const MAX_SIZE: usize = 2_000_000;
-/// Steps that reading all occurrences takes: a few seconds.
+/// The limit on the steps needed to parse all occurrences of patterns in a CRD, which take a few seconds.
 const MAX_STEPS: usize = 300_000_000;
 
-/// The error of a CRD whose patterns are too much. It stops at the first pattern beyond a limit.
+/// Returns an error if a CRD's patterns together exceed a limit. It stops at the first pattern beyond the limit.
 pub(super) fn check_sum(spec: &Spec<'_>) -> Option<FieldError> {
     let (mut size, mut steps, mut seen) = (0, 0, HashSet::new());
     let mut exceeds = |pattern: &str| {

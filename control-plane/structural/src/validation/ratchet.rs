@@ -1,4 +1,4 @@
-//! What a change of a CRD need not satisfy, because the old one did not either.
+//! The rules that an update of a CRD need not satisfy, because the old CRD did not satisfy them either.
 
 use api_machinery::{FieldErrors, FieldPath, ObjectExt, same_option};
 use serde_json::Value;
@@ -8,10 +8,10 @@ use super::{conversion, defaults, schema, structural};
 use crate::crd::has_condition;
 use crate::props::Props;
 
-/// Selectable fields that a version may have.
+/// The maximum number of selectable fields per version.
 pub(super) const MAX_SELECTABLE: usize = 8;
 
-/// How strict to be.
+/// The options that relax the validation of a CRD.
 #[derive(Debug)]
 pub(super) struct Options {
     pub require_schema: bool,
@@ -22,9 +22,10 @@ pub(super) struct Options {
     pub require_known_review: bool,
     /// Whether the certificate authorities of a conversion webhook may be malformed.
     pub allow_invalid_authorities: bool,
-    /// Versions whose schema has not changed.
+    /// The names of the versions whose schema has not changed.
     pub unchanged: Vec<String>,
-    /// Versions that may keep more selectable fields than are allowed; empty for what all versions share.
+    /// The names of the versions that may keep more selectable fields than the limit. The empty name stands for the fields that all
+    /// versions share.
     pub many_selectable: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! The schema of a CRD, keyword by keyword: what may be set, and what must fit together.
+//! Validates the schema of a CRD keyword by keyword: which keywords may be set, and which must agree.
 
 mod lists;
 
@@ -63,7 +63,8 @@ pub(super) fn validate(
     errors.extend(found.iter().cloned());
 }
 
-/// With a `status` subresource, the schema of that is taken from the whole one: nothing else at the root may speak of it.
+/// Restricts the keywords at the root of a schema that has a `status` subresource. The status schema is extracted from the whole schema, so
+/// no other root keyword may constrain it.
 fn validate_root_fields(schema: Props<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     const ALLOWED: &str = "Description Type Format Title Maximum ExclusiveMaximum Minimum ExclusiveMinimum MaxLength MinLength \
                            Pattern MaxItems MinItems UniqueItems MultipleOf Required Items Properties ExternalDocs Example \
@@ -92,12 +93,12 @@ fn validate_root_fields(schema: Props<'_>, path: &FieldPath<'_>, errors: &mut Fi
     }
 }
 
-/// What holds for a schema because of where it stands.
+/// The restrictions on a schema that follow from its position.
 #[derive(Clone, Copy, Default)]
 struct Context<'p> {
-    /// Why there may be no default.
+    /// The reason why a default is forbidden here, if it is.
     no_default: Option<&'p str>,
-    /// Within `metadata`, `kind` or `apiVersion` of a resource.
+    /// Whether the schema is inside the `metadata`, `kind` or `apiVersion` of a resource.
     inside_meta: bool,
 }
 
@@ -244,7 +245,7 @@ impl Walk<'_> {
     }
 }
 
-/// A rule of `x-kubernetes-validations`, except for its expressions.
+/// Validates a rule of `x-kubernetes-validations`, except for its expressions.
 fn validate_rule(
     rule: Props<'_>,
     schema: Props<'_>,

@@ -1,4 +1,4 @@
-//! `spec` of a CRD: what all versions have in common, and what is particular to one.
+//! Validates the `spec` of a CRD: the fields that all versions share, and those of each version.
 
 use std::collections::HashSet;
 
@@ -22,7 +22,7 @@ const SHARED: [&str; 4] = [
     "selectableFields",
 ];
 
-/// A `spec` as upstream checks it.
+/// A CRD's `spec` in the form in which upstream validates it, with the fields that all versions share moved to the top.
 pub(super) struct Spec<'v> {
     spec: Props<'v>,
     pub(super) top: VersionSpec<'v>,
@@ -63,7 +63,7 @@ impl<'v> Spec<'v> {
         }
     }
 
-    /// All schemas, one that is shared only once.
+    /// Returns the schemas of all versions. A schema that they share is returned once.
     pub(super) fn schemas(&self) -> impl Iterator<Item = Props<'v>> + use<'_, 'v> {
         let all = std::iter::once(&self.top).chain(&self.versions);
         all.filter_map(VersionSpec::schema)
@@ -184,7 +184,7 @@ impl<'v> Spec<'v> {
         }
     }
 
-    /// What is the same in all versions, and the names.
+    /// Validates the names, and the fields that all versions share.
     fn validate_top(&self, options: &Options, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         if let Some(first) = self.versions.first() {
             check_label(&path.child("version"), first.own.text("name"), errors);

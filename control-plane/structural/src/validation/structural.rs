@@ -14,10 +14,10 @@ const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 const EMBEDDED: &str = "x-kubernetes-embedded-resource";
 const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
 
-/// The alternatives that may state a type, because together they say what `x-kubernetes-int-or-string` says.
+/// The only alternatives that may declare a type, because together they are equivalent to `x-kubernetes-int-or-string`.
 static EITHER: LazyLock<Value> = LazyLock::new(|| json!([{"type": "integer"}, {"type": "string"}]));
 
-/// Keywords that no schema of a CRD may have, in upstream's words; `None` if there are none.
+/// Returns upstream's message about a keyword that no CRD schema may have, or `None` if the schema has none.
 pub(super) fn unsupported(schema: Props<'_>) -> Option<String> {
     let mut problem = None;
     schema.any(&mut |schema| {
@@ -139,7 +139,7 @@ fn type_is_stated(schema: Props<'_>, level: Level, path: &FieldPath<'_>, errors:
     }
 }
 
-/// What a schema says of `kind`, `apiVersion` and `metadata` of a resource, which the server knows already.
+/// Validates a schema's constraints on the `kind`, `apiVersion` and `metadata` of a resource, whose types the server already knows.
 fn meta_fields(schema: Props<'_>, level: Level, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let resource = level == Level::Root || schema.flag(EMBEDDED);
     let properties = path.child("properties");
@@ -177,7 +177,7 @@ fn meta_fields(schema: Props<'_>, level: Level, path: &FieldPath<'_>, errors: &m
     }
 }
 
-/// Alternatives and conditions may restrict values, and no more.
+/// Checks that the alternatives and conditions of a schema (such as `anyOf` and `not`) only restrict values.
 fn conditions(schema: Props<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let either = schema.get("anyOf") == Some(&EITHER);
     let first = schema.schemas("allOf").next();
@@ -254,7 +254,7 @@ fn nested(schema: Props<'_>, skip_any: bool, path: &FieldPath<'_>, errors: &mut 
     }
 }
 
-/// Whatever alternatives and conditions speak of must be specified outside of them, too.
+/// Checks that every field that alternatives and conditions mention is also specified outside of them.
 fn completeness(
     restricting: Props<'_>,
     schema: Props<'_>,

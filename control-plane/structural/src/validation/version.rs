@@ -8,10 +8,10 @@ use super::schema;
 use crate::field_path;
 use crate::props::Props;
 
-/// A version, or what all versions have in common.
+/// One version of a CRD, or the fields that all its versions share.
 pub(super) struct VersionSpec<'v> {
     pub(super) own: Props<'v>,
-    /// `schema`, `subresources`, `additionalPrinterColumns`, `selectableFields`, as far as they stand here.
+    /// The values of `schema`, `subresources`, `additionalPrinterColumns` and `selectableFields`, if they are set at this level.
     pub(super) shared: [Option<&'v Value>; 4],
 }
 
@@ -100,7 +100,7 @@ fn validate_deprecation(version: Props<'_>, path: &FieldPath<'_>, errors: &mut F
     }
 }
 
-/// A path of names with a dot before each.
+/// Checks that a simple JSON path begins with a dot, and returns whether it does.
 fn simple_path(text: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) -> bool {
     if text.starts_with('.') {
         return true;

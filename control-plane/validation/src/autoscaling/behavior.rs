@@ -1,4 +1,4 @@
-//! How fast a horizontal pod autoscaler may go up and down.
+//! Validation of a horizontal pod autoscaler's `behavior`, which limits how fast it scales up and down.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, Quantity};
 use serde_json::Value;

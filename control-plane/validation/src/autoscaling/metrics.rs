@@ -1,4 +1,4 @@
-//! What a horizontal pod autoscaler measures: one source for each metric, with a target.
+//! Validation of a horizontal pod autoscaler's metrics: each has one source, with a target.
 
 use api_machinery::{
     FieldError, FieldPath, ObjectExt, Quantity, dns_label_errors, path_segment_errors,
@@ -17,7 +17,7 @@ const TYPES: [(&str, &str); 5] = [
     ("Pods", "pods"),
     ("Resource", "resource"),
 ];
-/// What each source must have, in the order in which upstream looks at them: only the first is looked into.
+/// The validator of each metric source, in the order in which upstream checks them. Only the first source that is set is validated.
 const SOURCES: [(&str, Source); 5] = [
     ("object", object),
     ("external", external),
@@ -29,7 +29,7 @@ type Source = fn(&Value, Group, &FieldPath<'_>, &mut Errors);
 
 const TARGET_TYPES: [&str; 3] = ["Utilization", "Value", "AverageValue"];
 
-/// All metrics of an autoscaler. `described` says which API versions an object may name that a metric describes.
+/// Validates all metrics of an autoscaler. `described` is the requirement on the API version of an object that a metric describes.
 pub(super) fn validate(spec: &Value, described: Group, path: &FieldPath<'_>, errors: &mut Errors) {
     let path = path.child("metrics");
     let metrics = spec.list(&["metrics"]);
@@ -150,7 +150,7 @@ fn container_resource(source: &Value, _: Group, path: &FieldPath<'_>, errors: &m
     of_resource(source, path, errors);
 }
 
-/// Of pods and of their containers: a share of what is asked for, or an amount.
+/// Validates a resource metric of pods or containers, whose target is either a utilization of the requests or an average value.
 fn of_resource(source: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let target = target(source, path, errors);
     match (target.has("averageUtilization"), target.has("averageValue")) {
@@ -178,7 +178,7 @@ fn identifier(source: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// The target of a source, its own fields checked.
+/// The target of a metric source, after its own fields have been validated.
 struct Target<'a>(&'a Value);
 
 impl Target<'_> {

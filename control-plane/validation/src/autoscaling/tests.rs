@@ -1,4 +1,4 @@
-//! Autoscalers that are rejected, each for one change to one that is not.
+//! Tests of invalid autoscalers, each of which differs from a valid one by a single change.
 
 use serde_json::{Value, json};
 
@@ -23,7 +23,7 @@ fn good() -> Value {
     }})
 }
 
-/// The errors when the value at a pointer is another, or gone.
+/// Returns the validation errors of an autoscaler whose value at `pointer` is replaced, or removed for `None`.
 fn errors_with(pointer: &str, value: Option<Value>) -> Vec<String> {
     let mut object = good();
     let (parent, field) = pointer.rsplit_once('/').expect("a pointer");
@@ -35,7 +35,7 @@ fn errors_with(pointer: &str, value: Option<Value>) -> Vec<String> {
     created(&HorizontalPodAutoscaler, object)
 }
 
-/// Where a value is another (as JSON; empty: gone), and what is said then.
+/// The test cases: a JSON pointer, its new value as JSON (empty to remove it), and the expected errors.
 #[rustfmt::skip]
 const CHANGES: &[(&str, &str, &[&str])] = &[
     ("/spec/maxReplicas", "", &[
@@ -81,7 +81,7 @@ fn one_change_gives_upstreams_words() {
 }
 
 #[test]
-fn replication_controllers_need_no_group() {
+fn replication_controller_scale_target_needs_no_group() {
     let mut object = good();
     object["spec"]["scaleTargetRef"] =
         json!({"apiVersion": "v1", "kind": "ReplicationController", "name": "web"});
@@ -90,7 +90,7 @@ fn replication_controllers_need_no_group() {
 
 /// Objects that were stored before a rule existed can still be changed.
 #[test]
-fn what_was_there_may_stay() {
+fn autoscaler_with_an_existing_violation_can_still_be_updated() {
     let mut old = good();
     old["spec"]["minReplicas"] = 0.into();
     old["spec"]["scaleTargetRef"]["apiVersion"] = "".into();

@@ -1,11 +1,11 @@
-//! What a device is like: one value, or one list of values, for each attribute.
+//! Validation of a device's attributes, each of which has one value or one list of values.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, as_internal};
 use serde_json::Value;
 
 use crate::checks::Errors;
 
-/// Fields with several values.
+/// The fields of a device attribute that hold a list of values.
 pub(super) const LISTS: [&str; 4] = ["bools", "ints", "strings", "versions"];
 const SCALAR_FIELDS: [&str; 4] = ["bool", "int", "string", "version"];
 const VALUE_BYTES: usize = 64;
@@ -58,7 +58,7 @@ fn version(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     short(text, path, errors);
 }
 
-/// `1.2.3-alpha.1+build.5`
+/// Returns whether the text is a semantic version, such as `1.2.3-alpha.1+build.5`.
 fn is_semantic_version(text: &str) -> bool {
     let is_word = |part: &str| {
         !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_semantic() {
+    fn version_attributes_must_be_semantic_versions() {
         for (text, is_right) in [
             ("1.2.3", true),
             ("1.2.3-alpha.1+build.05", true),
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn attributes_have_one_value() {
+    fn device_attribute_must_have_exactly_one_value() {
         for (value, count) in [
             (json!({"int": 0}), 0),
             (json!({"strings": ["a", "b"]}), 0),

@@ -1,4 +1,4 @@
-//! How much of something a device has, and in which portions it is given to several users.
+//! Validation of a device's capacities, and of the request policies by which several claims share them.
 
 use std::collections::HashSet;
 
@@ -62,7 +62,7 @@ fn reject(path: &FieldPath<'_>, amount: Quantity, detail: String, errors: &mut E
     errors.push(FieldError::invalid(path, amount.to_string(), detail));
 }
 
-/// The portions, from the smallest to the largest.
+/// Validates the allowed values of a capacity's request policy, which must be in ascending order.
 fn options(
     values: &[Value],
     default: Quantity,
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn portions_fit_the_device() {
+    fn request_policy_values_must_fit_the_device_capacity() {
         for (policy, fields) in [
             (
                 json!({"default": "1Gi", "validValues": ["1Gi", "2Gi"]}),

@@ -1,4 +1,4 @@
-//! ResourceClaims, and the templates that they are made from.
+//! Validation of ResourceClaims and ResourceClaimTemplates.
 
 use api_machinery::{FieldPath, ObjectExt, ObjectMutExt, Timestamp};
 use serde_json::{Map, Value};

@@ -1,4 +1,4 @@
-//! DeviceClasses: a selection of devices with a name, and configuration for it.
+//! Validation of DeviceClasses, which are named selections of devices with their configuration.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! Parameters for drivers. Only the driver understands them; here they are any JSON object of a reasonable size.
+//! Validation of opaque driver parameters. Only the driver understands them, so any JSON object within the size limit is accepted.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt};
 use serde_json::Value;
@@ -6,9 +6,9 @@ use serde_json::Value;
 use crate::checks::Errors;
 use crate::names;
 
-/// Entries of configuration that a claim or a class can have.
+/// The maximum number of configuration entries in a claim or a class.
 pub(super) const CONFIGURATIONS_LIMIT: usize = 32;
-/// Bytes that opaque data can have.
+/// The maximum size of opaque data, in bytes.
 const DATA_BYTES: usize = 10 << 10;
 
 pub(super) fn configuration(config: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
@@ -22,7 +22,7 @@ pub(super) fn configuration(config: &Value, path: &FieldPath<'_>, errors: &mut E
     opaque_data(parameters, &path.child("parameters"), errors);
 }
 
-/// Data that must be there, and be an object.
+/// Checks that opaque data is present and is a JSON object.
 pub(super) fn opaque_data(data: Option<&Value>, path: &FieldPath<'_>, errors: &mut Errors) {
     match data {
         None | Some(Value::Null) => errors.push(FieldError::required(path, "")),

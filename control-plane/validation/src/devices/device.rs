@@ -1,4 +1,4 @@
-//! One device in a slice.
+//! Validation of one device in a ResourceSlice.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt};
 use serde_json::Value;
@@ -14,7 +14,7 @@ use crate::names;
 use crate::node_selectors::node_selector;
 use crate::values::{each as each_mut, get_mut};
 
-/// Attributes and capacities together.
+/// The maximum number of attributes and capacities of one device, together.
 const PROPERTIES_LIMIT: usize = 32;
 const ATTRIBUTE_VALUES_LIMIT: usize = 48;
 const TAINTS_LIMIT: usize = 16;
@@ -22,7 +22,7 @@ const CONSUMED_SETS_LIMIT: usize = 2;
 const COUNTERS_LIMIT: usize = 32;
 const MAPPINGS: &str = "nodeAllocatableResourceMappings";
 
-/// Drops what belongs to features that are off, unless the old slice has it.
+/// Drops the fields of disabled features, unless the old slice already uses them.
 pub(super) fn drop_unused_features(object: &mut Value, old: &Value) {
     let devices = || old.list(&["spec", "devices"]).iter();
     let has_list = |attribute: &Value| LISTS.iter().any(|list| attribute.field(&[list]).is_some());
@@ -45,7 +45,7 @@ pub(super) fn drop_unused_features(object: &mut Value, old: &Value) {
     }
 }
 
-/// `own_nodes`: each device of the slice says from which nodes it can be used.
+/// Validates one device of a slice. `own_nodes` means that each device of the slice must say from which nodes it can be used.
 pub(super) fn device(
     device: &Value,
     old: Option<&Value>,
@@ -80,7 +80,7 @@ pub(super) fn device(
     binding_conditions(device, path, errors);
 }
 
-/// Attributes and capacities.
+/// Validates a device's attributes and capacities.
 fn properties(device: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let map = |field: &str| device.map(&[field]).into_iter().flatten();
     let count = map("attributes").chain(map("capacity")).count();
@@ -115,7 +115,7 @@ fn properties(device: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// A set of counters, and the field with its name.
+/// Validates a set of counters. `name` is the field that holds the set's name.
 pub(super) fn counters(set: &Value, name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     match set.text(&[name]) {
         "" => errors.push(FieldError::required(&path.child(name), "")),

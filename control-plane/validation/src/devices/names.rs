@@ -1,4 +1,4 @@
-//! Names of pools, attributes and capacities.
+//! Validation of the names of pools, attributes and capacities.
 
 use api_machinery::{FieldError, FieldPath};
 
@@ -7,10 +7,10 @@ use crate::names;
 
 const POOL_BYTES: usize = 253;
 const IDENTIFIER_BYTES: usize = 32;
-/// Longest name of an attribute with its domain.
+/// The maximum length of an attribute's name, including its domain.
 pub(super) const ATTRIBUTE_BYTES: usize = 63 + 1 + IDENTIFIER_BYTES;
 
-/// The name of a pool: DNS subdomains with slashes between them.
+/// Validates the name of a pool, which is DNS subdomains separated by slashes.
 pub(super) fn pool(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     if name.is_empty() {
         errors.push(FieldError::required(path, ""));
@@ -24,7 +24,7 @@ pub(super) fn pool(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// The name of an attribute or a capacity: an identifier, with the domain of who defines it or without.
+/// Validates the name of an attribute or a capacity: an identifier, optionally prefixed with the domain that defines it.
 pub(super) fn attribute(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     let parts: Vec<&str> = name.split('/').collect();
     match parts[..] {
@@ -48,7 +48,7 @@ pub(super) fn attribute(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// As [`attribute`], where the domain must be given.
+/// Like [`attribute`], but the domain is required.
 pub(super) fn full_attribute(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     attribute(name, path, errors);
     if !name.contains('/') {
@@ -71,7 +71,7 @@ fn identifier(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// The key of a map as a path shows it: a long one without its middle.
+/// Shortens a long map key for a field path by leaving out its middle.
 pub(super) fn shortened(key: &str, most: usize) -> String {
     if key.len() <= most {
         return key.to_owned();
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_have_their_forms() {
+    fn pool_and_attribute_names_are_validated() {
         type Check = fn(&str, &FieldPath<'_>, &mut Errors);
         for (check, name, count) in [
             (pool as Check, "node-1/gpus", 0),

@@ -1,4 +1,4 @@
-//! What a claim asks for: requests with their alternatives, constraints between them, and configuration for drivers.
+//! Validation of a ResourceClaim's spec: requests with their alternatives, constraints between them, and configuration for drivers.
 
 use std::collections::HashMap;
 
@@ -19,7 +19,7 @@ const CONSTRAINTS_LIMIT: usize = 32;
 const ONE_OF: &str = "exactly one of `exactly` or `firstAvailable` is required";
 const REFERENCE: &str = "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
 
-/// Defaults of the `spec` of a claim.
+/// Applies the defaults to the `spec` of a ResourceClaim.
 pub(super) fn defaults(spec: &mut Value) {
     let Some(devices) = get_mut(spec, &["devices"]) else {
         return;
@@ -46,7 +46,7 @@ pub(super) fn toleration_defaults(holder: &mut Value) {
     }
 }
 
-/// The `spec` of a claim.
+/// Validates the `spec` of a ResourceClaim.
 pub(super) fn claim_spec(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let path = path.child("devices");
     let requested = RequestNames::of(spec);
@@ -102,7 +102,7 @@ fn request(request: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// Which devices, and how many.
+/// Validates the fields of a request that say which devices it wants, and how many.
 fn expected(request: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let class_path = path.child("deviceClassName");
     match request.text(&["deviceClassName"]) {
@@ -171,7 +171,7 @@ impl<'s> RequestNames<'s> {
         }
     }
 
-    /// Checks the names in `requests`.
+    /// Checks that each name in the `requests` of `holder` refers to a request of the claim.
     pub(super) fn check_all(&self, holder: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
         let check = |name: &Value, path: &FieldPath<'_>, errors: &mut Errors| {
             self.check(name.as_str().unwrap_or_default(), path, errors);
@@ -181,7 +181,7 @@ impl<'s> RequestNames<'s> {
         each_once(list, REQUESTS_LIMIT, Value::clone, &path, errors, check);
     }
 
-    /// Checks the name of a request, or of one of its alternatives.
+    /// Checks that `reference` names a request of the claim, or one of its alternatives.
     pub(super) fn check(&self, reference: &str, path: &FieldPath<'_>, errors: &mut Errors) {
         let parts = reference.split('/');
         if parts.clone().count() > 2 {

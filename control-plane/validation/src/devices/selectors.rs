@@ -1,4 +1,4 @@
-//! Expressions that choose devices. They are compiled here to find what is wrong with them, and what they could cost.
+//! Validation of CEL device selectors. They are compiled to find errors and to estimate their cost.
 
 use std::sync::LazyLock;
 
@@ -13,7 +13,7 @@ use crate::match_conditions::reject;
 
 const SELECTORS_LIMIT: usize = 32;
 const EXPRESSION_BYTES: usize = 10 << 10;
-/// What an expression may cost for one device, at worst.
+/// The limit on a selector's worst-case cost for one device.
 const COST_LIMIT: u64 = 1_000_000;
 
 static ENVIRONMENT: LazyLock<Environment<'static>> = LazyLock::new(Environment::device);
@@ -45,7 +45,7 @@ fn selector(selector: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// The most that an expression can cost.
+/// Compiles a selector and returns its estimated worst-case cost.
 fn cost(expression: &str) -> Result<u64, CompileError> {
     let checked = ENVIRONMENT.check(expression);
     let checked =
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn expressions_choose_devices() {
+    fn device_selector_expressions_are_validated() {
         check(r#"device.attributes["gpu.example.com"].model == "x""#, "");
         check(r#"device.attributes["gpu.example.com"].healthy"#, "");
         check(
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn expressions_cost_what_devices_can_hold() {
+    fn selector_cost_is_estimated_from_the_maximum_size_of_a_device() {
         check(
             "device.attributes.all(a, device.attributes.all(b, a + b != ''))",
             "",

@@ -1,4 +1,4 @@
-//! ResourceSlices: the devices that a driver offers, on a node or to several.
+//! Validation of ResourceSlices, in which a driver publishes devices for one node or for several.
 
 use api_machinery::{
     FieldError, FieldPath, ObjectExt, Timestamp, as_internal, format_time, go_quote,
@@ -14,7 +14,7 @@ use crate::node_selectors::node_selector;
 use crate::values::{each, fill, get_mut};
 
 const DEVICES_LIMIT: usize = 128;
-/// Where any device has taints or counters.
+/// The maximum number of devices in a slice in which any device has taints or counters.
 const ADVANCED_DEVICES_LIMIT: usize = 64;
 const COUNTER_SETS_LIMIT: usize = 8;
 
@@ -152,7 +152,7 @@ fn pool(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// From where the devices can be used: exactly one field sets it.
+/// Checks that exactly one field of a slice says from which nodes its devices can be used.
 fn nodes(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     const ONE_OF: &str = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
     let mut reported = Vec::new();
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn slices_are_checked() {
+    fn resource_slices_are_validated() {
         const ONE_OF: &str = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
         for (change, expected) in [
             (json!({}), vec![]),
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn features_that_are_off_leave_nothing() {
+    fn fields_of_disabled_features_are_dropped_from_slices() {
         let device = json!({"name": "a", "attributes": {"x": {"ints": [1]}, "y": {"int": 1}}, "nodeAllocatableResourceMappings": {},
             "taints": [{"key": "k", "effect": "None"}]});
         let slice = stored(&ResourceSlice, slice(json!({"devices": [device]})));

@@ -1,4 +1,4 @@
-//! What a claim has got, who uses it, and what drivers report of its devices.
+//! Validation of a ResourceClaim's status: its allocation, its consumers, and the drivers' reports about its devices.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -23,7 +23,7 @@ const CONDITIONS_LIMIT: usize = 8;
 const ADDRESSES_LIMIT: usize = 16;
 const RESULTS: [&str; 4] = ["status", "allocation", "devices", "results"];
 
-/// The device that a result or a status is about, as messages show it.
+/// Returns the ID of the device that an allocation result or a device status refers to, as error messages show it.
 fn device_id(entry: &Value) -> Value {
     json!({"Driver": entry.text(&["driver"]), "Pool": entry.text(&["pool"]), "Device": entry.text(&["device"]),
         "ShareID": entry.text(&["shareID"])})
@@ -36,7 +36,7 @@ fn allocated(object: &Value) -> HashSet<String> {
         .collect()
 }
 
-/// Drops what drivers reported of devices that the claim no longer has.
+/// Drops the device statuses of devices that are no longer allocated to the claim.
 pub(super) fn drop_freed_devices(object: &mut Value, old: &Value) {
     let (kept, before) = (allocated(object), allocated(old));
     let Some(status) = get_mut(object, &["status"]).and_then(Value::as_object_mut) else {
@@ -53,7 +53,7 @@ pub(super) fn drop_freed_devices(object: &mut Value, old: &Value) {
     }
 }
 
-/// The `status` of a claim.
+/// Validates the `status` of a ResourceClaim.
 pub(super) fn claim_status(object: &Value, old: &Value, errors: &mut Errors) {
     let path = FieldPath::root("status");
     let users = object.list(&["status", "reservedFor"]);
@@ -176,7 +176,7 @@ fn uuid_error(id: &str) -> String {
     }
 }
 
-/// What must become true before a pod is bound to the node of a device, and what keeps it from that.
+/// Validates a device's binding conditions, which must be true before a pod is bound to its node, and its binding failure conditions.
 pub(super) fn binding_conditions(entry: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     const BINDING_CONDITIONS: &str = "bindingConditions";
     const FAILED: &str = "bindingFailureConditions";
@@ -214,7 +214,7 @@ pub(super) fn binding_conditions(entry: &Value, path: &FieldPath<'_>, errors: &m
     ));
 }
 
-/// What a driver reports of one device.
+/// Validates the status that a driver reports for one device.
 fn device_status(
     device: &Value,
     allocated: &HashSet<String>,
@@ -267,7 +267,7 @@ fn network_data(network: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     each_once(addresses, ADDRESSES_LIMIT, key, &path, errors, check);
 }
 
-/// An address with the length of its network's prefix, as it is written best. Zeros before the parts of an IPv4 address are read.
+/// Returns the canonical form of an IP address with a prefix length. Leading zeros in an IPv4 address are accepted.
 fn canonical_address(text: &str) -> Option<String> {
     let (address, bits) = text.split_once('/')?;
     let bits: u8 = bits.parse().ok()?;
@@ -295,7 +295,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_have_one_form() {
+    fn device_ip_addresses_have_one_canonical_form() {
         for (text, canonical) in [
             ("10.9.8.7/24", Some("10.9.8.7/24")),
             ("10.09.8.7/24", Some("10.9.8.7/24")),
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn statuses_of_freed_devices_go() {
+    fn statuses_of_deallocated_devices_are_dropped() {
         let device = |name: &str| json!({"driver": "d", "pool": "p", "device": name});
         let claim = |results: Value, devices: Value| json!({"status": {"allocation": {"devices": {"results": results}}, "devices": devices}});
         let old = claim(json!([device("a"), device("b")]), json!([]));
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn users_need_an_allocation() {
+    fn claim_can_be_reserved_only_if_it_is_allocated() {
         let user = json!({"resource": "pods", "name": "a", "uid": "u"});
         let mut errors = Errors::new();
         let claim = json!({"status": {"reservedFor": [user, user]}});

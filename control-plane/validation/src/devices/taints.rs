@@ -1,4 +1,4 @@
-//! Taints of devices, and what claims tolerate.
+//! Validation of device taints, and of the tolerations of claims.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! What a job makes of failed pods: rules about exit codes and conditions.
+//! Validation of a Job's `podFailurePolicy`, whose rules match exit codes and pod conditions.
 
 use std::collections::HashSet;
 
@@ -14,7 +14,7 @@ const RULES_LIMIT: usize = 20;
 const VALUES_LIMIT: usize = 255;
 const PATTERNS_LIMIT: usize = 20;
 
-/// Checks the policy of a job's spec.
+/// Validates the pod failure policy of a Job's spec.
 pub(super) fn check(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let path = path.child("rules");
     let rules = spec.list(&["podFailurePolicy", "rules"]);
@@ -97,7 +97,7 @@ fn exit_codes(spec: &Value, codes: &Value, path: &FieldPath<'_>, errors: &mut Er
     }
 }
 
-/// The text in a field is one of a few, which are named also where there is none.
+/// Checks that the string in `field` is one of `known`. The error lists the values even if the field is missing.
 fn one_of_listing_values(
     object: &Value,
     field: &str,

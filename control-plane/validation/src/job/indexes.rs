@@ -1,11 +1,12 @@
-//! Texts that list the indexes of a job's pods: `1,3-5`.
+//! Parses the strings that list the indexes of a Job's pods, such as `1,3-5`.
 
 use api_machinery::go_quote;
 
-/// How many indexes a text lists, all of them below `completions` and in order.
+/// Counts the indexes that a string lists. They must be in order and below `completions`.
 ///
 /// # Errors
-/// Upstream's message about the first interval that is wrong.
+///
+/// Returns upstream's message about the first invalid interval.
 pub(super) fn count(text: &str, completions: i64) -> Result<i64, String> {
     let (mut total, mut last) = (0, None);
     if text.is_empty() {
@@ -78,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn indexes_are_counted_or_rejected() {
+    fn job_index_lists_are_counted_or_rejected() {
         for (text, expect) in [
             ("", Ok(0)),
             ("0", Ok(1)),
@@ -107,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn overlaps_are_found() {
+    fn overlaps_between_job_index_lists_are_found() {
         for (left, right, expect) in [
             ("", "1", None),
             ("0-2", "3,4", None),

@@ -1,4 +1,4 @@
-//! A job's spec without its selector, also within cron jobs: numbers, completion mode, policies, pods that end.
+//! Validation of a Job's spec except its selector, also used for CronJobs: counts, completion mode, policies and restart policy.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, as_internal};
 use serde_json::Value;
@@ -9,11 +9,11 @@ use crate::names::domain_and_path;
 use crate::pod_checks;
 
 const MODES: [&str; 2] = ["NonIndexed", "Indexed"];
-/// Indexed jobs may run so many pods at once, and let so many indexes fail.
+/// The maximum `parallelism` and `maxFailedIndexes` of an indexed Job.
 const INDEXED_LIMIT: i64 = 100_000;
 const MANAGED_BY_LIMIT: usize = 63;
 
-/// `old` is the spec before a change.
+/// Validates a Job's spec, except its selector. `old` is the spec before an update.
 pub(crate) fn check(spec: &Value, old: Option<&Value>, path: &FieldPath<'_>, errors: &mut Errors) {
     for field in [
         "parallelism",
@@ -58,7 +58,7 @@ pub(crate) fn check(spec: &Value, old: Option<&Value>, path: &FieldPath<'_>, err
     restart_policy(spec, path, errors);
 }
 
-/// Who else cares for the job: a path below a domain.
+/// Validates `managedBy`, which names the Job's external controller as a domain-prefixed path.
 fn managed_by(manager: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     domain_and_path(manager, path, errors);
     if manager.len() > MANAGED_BY_LIMIT {
@@ -85,7 +85,7 @@ fn completion_mode(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// Numbers that keep the lists of indexes in the status short enough.
+/// Checks the limits of an indexed Job that keep the lists of indexes in its status short enough.
 fn indexed(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     const TOO_MANY: &str = "must be less than or equal to 100000";
     const PARALLELISM_TOO_HIGH: &str =
@@ -128,7 +128,7 @@ fn indexed(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// When a pod is replaced. With a policy for failures only those that have failed are.
+/// Validates `podReplacementPolicy`. With a pod failure policy, only failed pods may be replaced.
 fn replacement_policy(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let supported: &[&str] = match spec.field(&["podFailurePolicy"]) {
         Some(_) => &["Failed"],
@@ -143,7 +143,7 @@ fn replacement_policy(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// Pods of a job must end.
+/// Checks that the restart policy of a Job's pods lets them terminate.
 fn restart_policy(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let path = path.child("template.spec.restartPolicy");
     match spec.text(&["template", "spec", "restartPolicy"]) {

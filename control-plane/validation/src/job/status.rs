@@ -1,6 +1,7 @@
-//! What a job's status may say: whoever runs the job, its readers count on an end that stays and on numbers that fit.
+//! Validation of a Job's status. Whichever controller runs the Job, readers rely on terminal conditions being final and on consistent
+//! counts.
 //!
-//! An error is reported only if what it is about has changed, so that others can be fixed first.
+//! An error is reported only if the fields that it concerns have changed, so that other errors can be fixed first.
 
 use std::collections::HashSet;
 
@@ -95,7 +96,7 @@ impl Change<'_> {
             .push(FieldError::required(&path.child(field), detail));
     }
 
-    /// Pods that are still to be counted are named once.
+    /// Checks that the UIDs in `uncountedTerminatedPods` are not empty and occur only once.
     fn uncounted(&mut self) {
         let path = FieldPath::root("status.uncountedTerminatedPods");
         let mut seen = HashSet::new();
@@ -114,7 +115,7 @@ impl Change<'_> {
         }
     }
 
-    /// A job ends in one way, and at a time.
+    /// Checks that a finished Job has only one outcome, and validates its completion time.
     fn end(&mut self) {
         let is = |condition: &str| holds(self.job, condition);
         let (complete, failed, target) = (is(COMPLETE), is(FAILED), is(FAILURE_TARGET));
@@ -158,7 +159,7 @@ impl Change<'_> {
         }
     }
 
-    /// A finished job has no pods, neither running nor to be counted.
+    /// Checks that a finished Job has no pods that are running or still uncounted.
     fn rest_of_finished(&mut self) {
         if !is_finished(self.job) {
             return;
@@ -184,7 +185,7 @@ impl Change<'_> {
         }
     }
 
-    /// Indexes are listed in order, below the completions, and end in one way.
+    /// Checks that the completed and failed indexes are in order, are below `completions`, and do not overlap.
     fn indexes(&mut self) {
         let job = self.job;
         let text = |field: &str| job.text(&["status", field]);
@@ -239,7 +240,7 @@ impl Change<'_> {
         }
     }
 
-    /// Success is announced before it is final, and excludes failure.
+    /// Checks that `SuccessCriteriaMet` is not combined with a failure, and that a Job with a success policy has it before `Complete`.
     fn success(&mut self) {
         let met = holds(self.job, SUCCESS_CRITERIA_MET);
         if met && holds(self.job, FAILED) {
@@ -257,7 +258,7 @@ impl Change<'_> {
         }
     }
 
-    /// What was said before stays true.
+    /// Checks that terminal conditions that were true stay true.
     fn keep_terminal_conditions(&mut self) {
         for condition in [FAILED, COMPLETE, FAILURE_TARGET] {
             if holds(self.old, condition) && !holds(self.job, condition) {
@@ -301,7 +302,7 @@ impl Change<'_> {
         }
     }
 
-    /// As [`Change::reject`], for a number that is zero where it is not written.
+    /// Like [`Change::reject`], for a number that counts as zero when it is unset.
     fn reject_number(&mut self, field: &str, detail: &str) {
         let path = FieldPath::root("status");
         let error = FieldError::invalid(&path.child(field), number(self.job, field), detail);

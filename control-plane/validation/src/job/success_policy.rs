@@ -1,4 +1,4 @@
-//! Which indexes suffice for an indexed job to succeed.
+//! Validation of a Job's `successPolicy`, which says which indexes suffice for an indexed Job to succeed.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt};
 use serde_json::Value;
@@ -7,10 +7,10 @@ use super::indexes;
 use crate::checks::{Errors, not_negative};
 
 const RULES_LIMIT: usize = 20;
-/// Bytes of a text of indexes.
+/// The maximum length of a string of indexes, in bytes.
 const INDEXES_LIMIT: usize = 64 * 1024;
 
-/// Checks the policy of an indexed job's spec.
+/// Validates the success policy of an indexed Job's spec.
 pub(super) fn check(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let path = path.child("rules");
     let rules = spec.list(&["successPolicy", "rules"]);
@@ -53,7 +53,7 @@ fn rule(rule: &Value, completions: i64, path: &FieldPath<'_>, errors: &mut Error
     }
 }
 
-/// How many indexes a text lists; none where it cannot be read.
+/// Validates a string of indexes and returns how many it lists, or 0 if it is invalid.
 fn listed(text: &str, completions: i64, path: &FieldPath<'_>, errors: &mut Errors) -> i64 {
     if text.len() > INDEXES_LIMIT {
         errors.push(FieldError::too_long(path, INDEXES_LIMIT));

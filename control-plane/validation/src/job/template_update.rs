@@ -1,4 +1,5 @@
-//! What may change of a job's template: where pods run and what they may use, while the job is suspended and has no pods.
+//! Validation of updates to a Job's pod template. Its scheduling fields and resources may change while the Job is suspended and has no
+//! pods.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, as_internal};
 use serde_json::Value;
@@ -48,7 +49,7 @@ fn has_no_pods(job: &Value) -> bool {
         && job.number(&["status", "active"]).unwrap_or_default() == 0
 }
 
-/// Takes over from the new pod spec what may differ.
+/// Copies the mutable scheduling fields from the `new` pod spec into `expect`, so that they may differ.
 fn allow_scheduling_fields(expect: &mut Value, new: &Value) {
     for field in SCHEDULING_FIELDS {
         copy_field(expect, new, field);

@@ -1,4 +1,4 @@
-//! Jobs that are rejected, each for one change to one that is not.
+//! Tests of invalid Jobs, each of which differs from a valid one by a single change.
 
 use serde_json::{Value, json};
 
@@ -29,7 +29,7 @@ fn indexed() -> Value {
     job
 }
 
-/// The value at a pointer becomes another (as JSON; empty: gone).
+/// Returns the object with the value at `pointer` replaced by the JSON `value`, or removed if that is empty.
 fn with(mut object: Value, pointer: &str, value: &str) -> Value {
     let (parent, field) = pointer.rsplit_once('/').expect("a pointer");
     let parent = object.pointer_mut(parent).expect(pointer);
@@ -45,7 +45,7 @@ fn with(mut object: Value, pointer: &str, value: &str) -> Value {
 }
 
 #[test]
-fn selectors_are_generated() {
+fn job_selectors_are_generated() {
     let kept = stored(&Job, plain());
     assert_eq!(
         kept["spec"]["selector"],
@@ -114,7 +114,7 @@ fn one_change_gives_upstreams_words() {
 }
 
 #[test]
-fn templates_change_only_before_there_are_pods() {
+fn job_template_can_change_only_while_the_job_has_no_pods() {
     let image = "/spec/template/spec/containers/0/image";
     let resources = "/spec/template/spec/containers/0/resources";
     let selector = "/spec/template/spec/nodeSelector";
@@ -138,7 +138,7 @@ fn templates_change_only_before_there_are_pods() {
 }
 
 #[test]
-fn ends_are_announced_and_stay() {
+fn terminal_job_conditions_need_their_interim_condition_and_are_final() {
     let status = |conditions: &[&str], more: Value| {
         let conditions: Vec<Value> = conditions
             .iter()

@@ -1,4 +1,4 @@
-//! What a volume is: its size, where its data is, and who can reach it.
+//! Validation of a PersistentVolume's spec: its capacity, its source, and the nodes that can reach it.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, Quantity, as_internal};
 use serde_json::{Map, Value};
@@ -11,7 +11,7 @@ use crate::volume_sources::{self, VolumeOwner};
 
 const RECLAIM_POLICIES: [&str; 3] = ["Delete", "Recycle", "Retain"];
 
-/// The `spec` of a volume of that name, or of one that only a VolumeAttachment describes.
+/// Validates the `spec` of the volume called `name`, or, without a name, of a volume inlined in a VolumeAttachment.
 pub(crate) fn volume_spec(
     spec: &Value,
     name: Option<&str>,
@@ -104,7 +104,7 @@ fn reclaim_policy(spec: &Value, inline: bool, path: &FieldPath<'_>, errors: &mut
     }
 }
 
-/// Exactly one source must be there.
+/// Checks that a volume has exactly one source, and validates it.
 fn source(spec: &Value, name: Option<&str>, path: &FieldPath<'_>, errors: &mut Errors) {
     let holder = VolumeOwner::PersistentVolume {
         name: name.unwrap_or_default(),

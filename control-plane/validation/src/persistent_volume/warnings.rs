@@ -1,4 +1,4 @@
-//! What users of PersistentVolumes should know: fields and kinds of storage that are out of use.
+//! Warnings about the deprecated fields and storage types of PersistentVolumes.
 
 use api_machinery::{FieldPath, ObjectExt};
 use serde_json::Value;
@@ -16,7 +16,7 @@ const DEPRECATED_ANNOTATIONS: [(&str, &str); 2] = [
         r#"deprecated since v1.31; use "mountOptions" attribute instead"#,
     ),
 ];
-/// Field, how warnings name it, and what they say.
+/// The deprecated volume sources, each as its field, its name in warnings, and the warning's text.
 const DEPRECATED_SOURCES: [(&str, &str, &str); 6] = [
     (
         "cephfs",

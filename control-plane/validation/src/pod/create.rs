@@ -1,4 +1,5 @@
-//! What the server writes into a new pod besides defaults: that it waits, whose labels it looks for, its AppArmor profiles.
+//! The fields that the server sets on a new pod in addition to defaults: the condition for scheduling gates, the selectors from label keys,
+//! and AppArmor profiles.
 
 use api_machinery::{FieldPath, ObjectExt, ObjectMutExt};
 use serde_json::{Map, Value, json};
@@ -9,7 +10,7 @@ use crate::values::{each, get_mut};
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
-/// A pod with gates says why it is not scheduled.
+/// Sets the condition that says that a pod with scheduling gates is not scheduled.
 pub(super) fn set_gated_condition(pod: &mut Value) {
     if pod.list(&["spec", "schedulingGates"]).is_empty() {
         return;
@@ -25,7 +26,7 @@ pub(super) fn set_gated_condition(pod: &mut Value) {
     pod.set(&["status", "conditions"], vec![condition]);
 }
 
-/// Selectors of other pods get the values that this pod has for `matchLabelKeys` and `mismatchLabelKeys`.
+/// Merges the pod's own values of its `matchLabelKeys` and `mismatchLabelKeys` into its selectors of other pods.
 pub(super) fn select_by_own_labels(pod: &mut Value) {
     let Some(labels) = pod.labels().filter(|labels| !labels.is_empty()).cloned() else {
         return;
@@ -65,12 +66,12 @@ fn add_labels(term: &mut Value, labels: &Map<String, Value>) {
     );
 }
 
-/// A container whose AppArmor profile is said by an annotation alone.
+/// A container whose AppArmor profile is set only by an annotation.
 struct OldProfile {
     annotation: String,
     list: &'static str,
     index: usize,
-    /// The field that says the same; none for what is no profile.
+    /// The equivalent `appArmorProfile` field, or `None` if the annotation is not a valid profile.
     profile: Option<Value>,
 }
 
@@ -109,7 +110,7 @@ fn old_profiles(pod: &Value) -> Vec<OldProfile> {
     found
 }
 
-/// Nodes read the field alone.
+/// Copies AppArmor profiles from annotations into fields, because nodes read only the fields.
 pub(super) fn write_app_armor_fields(pod: &mut Value) {
     for old in old_profiles(pod) {
         let containers = get_mut(pod, &["spec", old.list]);
@@ -120,7 +121,8 @@ pub(super) fn write_app_armor_fields(pod: &mut Value) {
     }
 }
 
-/// What to say of such annotations. Once the fields are written, nobody knows any more.
+/// Returns deprecation warnings for AppArmor profiles that are set only by annotations. It must run before the fields are filled in, after
+/// which these cannot be told apart.
 pub(super) fn app_armor_warnings(pod: &Value) -> Vec<String> {
     let metadata = FieldPath::root("metadata");
     let path = metadata.child("annotations");
@@ -136,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_look_for_labels_like_their_own() {
+    fn label_keys_are_merged_into_the_selectors_of_a_new_pod() {
         let constraint = json!({"matchLabelKeys": ["hash", "none"], "labelSelector": {"matchLabels": {"app": "a"}}});
         let term = json!({"mismatchLabelKeys": ["hash"], "labelSelector": {}});
         let mut pod = json!({"metadata": {"labels": {"hash": "1"}}, "spec": {
@@ -162,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn profiles_move_from_annotations_to_fields() {
+    fn app_armor_annotations_are_copied_to_fields() {
         let pod = |stated: &str, context: Value| {
             json!({"metadata": {"annotations": {format!("{APP_ARMOR}c"): stated}},
                 "spec": {"containers": [{"name": "c", "securityContext": context}]}})

@@ -1,4 +1,4 @@
-//! What a pod's status may say, and how it may change: upstream's `ValidatePodStatusUpdate`, in its order.
+//! Validation of a pod's status and its updates, following upstream's `ValidatePodStatusUpdate` in the same order.
 
 mod containers;
 mod devices;
@@ -19,7 +19,7 @@ const OLD_CONDITIONS: [&str; 3] = ["PodScheduled", "Ready", "Initialized"];
 const GENERATION: &str = "observedGeneration";
 const NEGATIVE: &str = "must be a non-negative integer";
 
-/// Agents may leave these out; they do not lose them by it.
+/// Fills in the status fields that node agents may omit, such as `qosClass` and the observed generations, from the old status.
 pub(super) fn complete(pod: &mut Value, old: &Value) {
     addresses(pod);
     for field in ["qosClass", GENERATION] {
@@ -47,7 +47,7 @@ pub(super) fn complete(pod: &mut Value, old: &Value) {
     }
 }
 
-/// `podIP` is the first of `podIPs`. Where they differ, it is from an agent that knows no others.
+/// Keeps `podIP` equal to the first of `podIPs`. If they differ, the write came from an agent that knows only `podIP`.
 fn addresses(pod: &mut Value) {
     let alone = pod.text(&["status", "podIP"]).to_owned();
     let first = pod
@@ -105,7 +105,7 @@ fn conditions(status: &Value, list: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// The node for which the scheduler preempts.
+/// Validates `nominatedNodeName`, the node on which the scheduler preempts for the pod.
 fn nominated_node(pod: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let [new, before] = [pod, old].map(|pod| pod.text(&["status", "nominatedNodeName"]));
     if new.is_empty() || new == before {
@@ -118,7 +118,7 @@ fn nominated_node(pod: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut E
     }
 }
 
-/// At most one address of each family. Those that were there may stay, whatever they look like.
+/// Validates a list of IP addresses in a pod's status, with at most one per family. Addresses from the old status are accepted in any form.
 fn ips(pod: &Value, old: &Value, field: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     let [new, known] = [pod, old].map(|pod| {
         let ips = pod.list(&["status", field]).iter();
@@ -151,7 +151,7 @@ fn ips(pod: &Value, old: &Value, field: &str, path: &FieldPath<'_>, errors: &mut
     }
 }
 
-/// Addresses that are not spelled as they are printed.
+/// Returns warnings for the IP addresses in a pod's status that are not in canonical form.
 pub(super) fn warnings(pod: &Value) -> Vec<String> {
     let path = FieldPath::root("status");
     let mut warnings = Vec::new();
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_one_of_each_family() {
+    fn pod_status_has_at_most_one_address_per_family() {
         let status = |ips: &[&str]| {
             let ips: Vec<Value> = ips.iter().map(|ip| json!({"ip": ip})).collect();
             json!({"status": {"podIPs": ips}})
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_keep_their_generation() {
+    fn condition_without_an_observed_generation_keeps_the_old_one() {
         let pod = |generations: [i64; 2]| {
             let condition =
                 |generation: i64| json!({"type": "Ready", "observedGeneration": generation});

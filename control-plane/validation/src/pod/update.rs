@@ -1,4 +1,4 @@
-//! What may change in the spec of a pod that exists: a few fields, and a bit more while nobody has placed it.
+//! Validation of updates to a pod's spec. Only a few fields may change, and some more while the pod is not yet scheduled.
 
 use std::collections::{HashMap, HashSet};
 
@@ -63,7 +63,8 @@ pub(super) fn check(spec: &Value, old: &Value, errors: &mut Errors) {
     }
 }
 
-/// Images may change, containers stay. Returns whether they do.
+/// Validates the images of an updated container list, to which no container may be added or removed. Returns whether its length is
+/// unchanged.
 fn images(new: &[Value], old: &[Value], list: &FieldPath<'_>, errors: &mut Errors) -> bool {
     if new.len() != old.len() {
         let detail = "pod updates may not add or remove containers";
@@ -80,7 +81,7 @@ fn images(new: &[Value], old: &[Value], list: &FieldPath<'_>, errors: &mut Error
     true
 }
 
-/// A pod's life may only become shorter. Returns whether the rest is worth a look.
+/// Checks that `activeDeadlineSeconds` only decreases. Returns whether validation should continue.
 fn deadline(spec: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut Errors) -> bool {
     let seconds = |spec: &Value| spec.number(&["activeDeadlineSeconds"]);
     let (new, old) = (seconds(spec), seconds(old));
@@ -134,7 +135,8 @@ fn no_new_gates(spec: &Value, old: &Value, list: &FieldPath<'_>, errors: &mut Er
     }
 }
 
-/// Labels that a node must have may be added. What is validated here is then as it was.
+/// Checks that `nodeSelector` only gains labels. It then resets the field in `allowed` to the old value, so that the later comparison
+/// ignores it.
 fn narrowed_selector(allowed: &mut Value, old: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     const FIELD: &[&str] = &["nodeSelector"];
     let new = allowed.map(FIELD);
@@ -147,7 +149,8 @@ fn narrowed_selector(allowed: &mut Value, old: &Value, path: &FieldPath<'_>, err
     copy_field(allowed, old, FIELD);
 }
 
-/// The same for what a node must satisfy.
+/// Checks that the required node affinity only becomes narrower. It then resets the field in `allowed` to the old value, so that the later
+/// comparison ignores it.
 fn narrowed_affinity(allowed: &mut Value, old: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     const FIELD: &[&str] = &["affinity", "nodeAffinity"];
     if allowed.field(FIELD) == old.field(FIELD) {
@@ -180,7 +183,8 @@ fn narrowed_affinity(allowed: &mut Value, old: &Value, path: &FieldPath<'_>, err
     }
 }
 
-/// A term without conditions fits no node, so that any condition would widen it.
+/// Returns whether the `new` node selector term only appends requirements to `old`. An empty term matches no node, so it must stay empty:
+/// any requirement would widen it.
 fn has_only_additions(new: &Value, old: &Value) -> bool {
     let lists = ["matchExpressions", "matchFields"];
     if lists.iter().all(|list| old.list(&[list]).is_empty()) {
@@ -207,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn few_fields_change() {
+    fn only_a_few_pod_spec_fields_are_mutable() {
         let spec = |field: &str, value: Value| {
             let mut spec = json!({"containers": [{"name": "a", "image": "i"}], "activeDeadlineSeconds": 5,
                 "tolerations": [{"key": "a", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 1}]});
@@ -269,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_waits_may_be_narrowed_down() {
+    fn node_selection_of_a_gated_pod_may_be_narrowed() {
         let terms = |values: &[&str]| {
             let expressions: Vec<Value> = values
                 .iter()

@@ -1,4 +1,4 @@
-//! Affinity: to which nodes, and beside which pods, a pod may go.
+//! Validation of node affinity, pod affinity and pod anti-affinity.
 
 use std::collections::{HashMap, HashSet};
 
@@ -82,8 +82,8 @@ fn pod_term(term: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     names::qualified(key, &path, errors);
 }
 
-/// Labels whose values the pod itself has: the server adds them to the selector when the pod is made, so that nobody else
-/// may have named them there.
+/// Validates `matchLabelKeys` and `mismatchLabelKeys`. The server adds these keys to the selector when the pod is created, so the selector
+/// may not already have them.
 pub(super) fn label_keys(term: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let selector = term.field(&["labelSelector"]);
     let keys = |field: &str| term.list(&[field]).iter().filter_map(Value::as_str);

@@ -1,4 +1,4 @@
-//! How much of each resource a container, or a pod as a whole, asks for and may have; and the devices that it uses.
+//! Validation of the resource requests and limits of a container or a whole pod, and of the device claims that it uses.
 
 use std::collections::{HashMap, HashSet};
 
@@ -13,7 +13,7 @@ use crate::resources::{
     resource_amount,
 };
 
-/// What a name may be.
+/// A function that validates the name of a resource.
 pub(super) type NameCheck = fn(&str, &FieldPath<'_>, &mut Errors);
 type Amounts<'a> = Option<&'a Map<String, Value>>;
 
@@ -34,7 +34,7 @@ pub(super) fn of_container(
     }
 }
 
-/// What the runtime needs beside the containers.
+/// Validates a pod's `overhead`: the resources that the runtime needs in addition to the containers.
 pub(super) fn overhead(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let overhead = spec.map(&["overhead"]);
     if overhead.is_some() {
@@ -42,7 +42,7 @@ pub(super) fn overhead(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) 
     }
 }
 
-/// The `resources` of a container or of a pod.
+/// Validates the `resources` of a container or of a pod.
 pub(super) fn check(
     pod_context: &PodContext<'_>,
     resources: &Value,
@@ -106,7 +106,7 @@ fn whole_pages(resource: &str, value: &Value, path: &FieldPath<'_>, errors: &mut
     }
 }
 
-/// Devices: whole claims of the pod, or one request of a claim.
+/// Validates `resources.claims`. Each entry refers to a whole claim of the pod, or to one request of a claim.
 fn claims(
     pod_context: &PodContext<'_>,
     resources: &Value,
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_and_limits_fit() {
+    fn resource_requests_and_limits_must_be_consistent() {
         let holder = json!({"spec": {"resourceClaims": [{"name": "gpu"}]}});
         let pod_context = PodContext::of(&holder, true, None);
         for (resources, expect) in [

@@ -1,7 +1,6 @@
-//! Annotations of pods by which the cluster decides something: what they may say, and which of them stay as they are.
+//! Validation of the pod annotations that affect the cluster's behaviour: their values, and which of them are immutable.
 //!
-//! The mirror annotation keeps a node from reading what its pods do not need, so it stays as it was when the pod was
-//! created, whichever way the pod is written.
+//! The mirror annotation keeps a node from reading what its pods do not need, so no kind of write can change it after the pod is created.
 
 use api_machinery::{
     FieldError, FieldPath, ObjectExt, TOTAL_ANNOTATION_SIZE_LIMIT, parse_json,
@@ -17,7 +16,7 @@ use api_machinery::MIRROR_ANNOTATION as MIRROR;
 const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
-/// What holds for the annotations of every object that makes others.
+/// Validates the keys and the total size of a template's annotations.
 pub(super) fn annotation_keys(holder: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let mut bytes = 0;
     for (key, value) in holder.annotations().into_iter().flatten() {
@@ -34,7 +33,7 @@ pub(super) fn annotation_keys(holder: &Value, path: &FieldPath<'_>, errors: &mut
     }
 }
 
-/// What a pod or a template says to the cluster by annotations.
+/// Validates the values of the annotations of a pod or template that the cluster interprets.
 pub(super) fn check(holder: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     if holder.annotations().is_none() {
         return;
@@ -67,13 +66,13 @@ pub(super) fn check(holder: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     profiles::annotations(holder, path, errors);
 }
 
-/// A number as it is printed.
+/// Returns whether the text is a valid pod deletion cost: a 32-bit integer without a plus sign or leading zeros.
 fn is_cost(text: &str) -> bool {
     let has_more = text.starts_with('+') || (text.starts_with('0') && text != "0");
     !has_more && text.parse::<i32>().is_ok()
 }
 
-/// For every write to a pod that is there, through `/status` as well.
+/// Checks that the immutable annotations are unchanged. It applies to every update of a pod, including through `/status`.
 pub(crate) fn check_update(pod: &Value, old: &Value, errors: &mut Errors) {
     let none = Map::new();
     let new = pod.annotations().unwrap_or(&none);
@@ -97,7 +96,7 @@ pub(crate) fn check_update(pod: &Value, old: &Value, errors: &mut Errors) {
     check(pod, &path, errors);
 }
 
-/// What upstream calls an annotation that stays as it was.
+/// Returns upstream's name for an immutable annotation, or `None` if `key` is mutable.
 fn immutable_annotation(key: &str) -> Option<&'static str> {
     match key {
         MIRROR => Some("mirror pod annotation"),
@@ -120,7 +119,7 @@ mod tests {
         pod
     }
 
-    /// Every way of writing a pod that is there has the same opinion.
+    /// Asserts that every way of updating a pod gives the expected errors for this change of annotations.
     fn changed(new: Value, old: Value, expect: &[&str]) {
         let (new, old) = (pod(new), pod(old));
         let ways: [fn(&Pod, &Value, &Value, &mut Errors); 2] =
@@ -134,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mirror_pod_stays_one_and_no_other_becomes_one() {
+    fn mirror_annotation_can_be_neither_added_nor_removed() {
         let removed = "metadata.annotations[kubernetes.io/config.mirror]: Forbidden: may not remove or update mirror pod annotation";
         let added = "metadata.annotations[kubernetes.io/config.mirror]: Forbidden: may not add mirror pod annotation";
         let profile = format!("{APP_ARMOR}c");
@@ -149,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mirror_pod_is_on_a_node() {
+    fn mirror_pod_must_have_a_node_name() {
         let mut errors = Errors::new();
         let path = FieldPath::root("a");
         let mut pod = pod(json!({MIRROR: "a"}));
@@ -164,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_what_the_cluster_reads() {
+    fn annotation_values_that_the_cluster_interprets_are_validated() {
         for (key, value, expect) in [
             (DELETION_COST, "-5", ""),
             (DELETION_COST, "0", ""),

@@ -1,4 +1,4 @@
-//! What a pod calls the claims of devices that its containers use.
+//! Validation of a pod's `resourceClaims`, which name the device claims that its containers use.
 
 use std::collections::HashSet;
 

@@ -1,4 +1,4 @@
-//! What every container must satisfy, whatever it is for.
+//! Validation of the rules that apply to every type of container.
 
 use std::collections::HashSet;
 
@@ -44,13 +44,13 @@ pub(super) fn check(
     }
 }
 
-/// When an image is pulled.
+/// Validates an image pull policy.
 pub(super) fn pull_policy(holder: &Value, field: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     let policies = ["Always", "IfNotPresent", "Never"];
     one_of(holder, field, &policies, path, errors);
 }
 
-/// What containers of pods, but not of templates, must satisfy besides.
+/// Rejects an image name with leading or trailing whitespace. This applies to pods, but not to templates.
 pub(crate) fn image_text(container: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let image = container.text(&["image"]);
     if image.trim() != image {
@@ -59,7 +59,7 @@ pub(crate) fn image_text(container: &Value, path: &FieldPath<'_>, errors: &mut E
     }
 }
 
-/// Whether a container is restarted when its cpu or memory changes.
+/// Validates `resizePolicy`, which says whether a container is restarted when its CPU or memory changes.
 fn resize_policy(
     pod_context: &PodContext<'_>,
     container: &Value,

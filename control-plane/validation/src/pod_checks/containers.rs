@@ -1,4 +1,4 @@
-//! The three lists of containers of a pod: what each asks beyond the others, and that no name is there twice.
+//! Validation of a pod's three container lists: the rules specific to each list, and that no name occurs twice.
 
 use std::collections::HashSet;
 
@@ -9,7 +9,7 @@ use super::context::PodContext;
 use super::{container, ports, probes, restart};
 use crate::checks::Errors;
 
-/// What containers that are put into a running pod cannot have: nothing may rely on them.
+/// The fields that ephemeral containers may not set, because nothing may depend on such a container.
 const NOT_EPHEMERAL: [&str; 9] = [
     "ports",
     "resources",
@@ -93,7 +93,7 @@ fn init<'s>(
     }
 }
 
-/// Of a container that ends before the pod begins, nobody can ask whether it is well.
+/// Validates an init container that runs to completion before the pod starts, and therefore cannot have probes.
 fn runs_to_its_end(container: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     for field in [
         "lifecycle",

@@ -1,4 +1,4 @@
-//! What the parts of a spec know of each other while they are checked.
+//! The context that the parts of a pod spec share during validation.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -7,16 +7,16 @@ use serde_json::Value;
 
 /// The pod or the template whose spec is checked.
 pub(super) struct PodContext<'s> {
-    /// Where metadata and `spec` stand.
+    /// The pod or template, which holds the metadata and the `spec`.
     pub holder: &'s Value,
-    /// Templates are asked less: what is missing may still come when a pod is made.
+    /// Whether this is a pod. Templates are checked less strictly, because missing fields may still be set when a pod is created.
     pub is_pod: bool,
     pub spec: &'s Value,
     /// The spec that an update replaces.
     pub old: Option<&'s Value>,
-    /// Volumes by name, as far as they are well-formed.
+    /// The well-formed volumes of the spec, by name.
     pub volumes: HashMap<&'s str, &'s Value>,
-    /// What `resourceClaims` calls its claims.
+    /// The names of the claims in the spec's `resourceClaims`.
     pub claims: BTreeSet<&'s str>,
 }
 
@@ -46,13 +46,13 @@ impl<'s> PodContext<'s> {
         seconds.unwrap_or_default()
     }
 
-    /// Whether root in the containers is root on the node.
+    /// Returns whether the pod uses the node's user namespace, so that root in its containers is root on the node.
     pub fn shares_users(&self) -> bool {
         self.spec.field(&["hostUsers"]) != Some(&Value::Bool(false))
     }
 }
 
-/// Every container with its path, in upstream's order.
+/// Calls `visit` for every container with its field path, in upstream's order.
 pub(crate) fn each_container<'s>(
     spec: &'s Value,
     path: &FieldPath<'_>,

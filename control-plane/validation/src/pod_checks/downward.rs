@@ -1,11 +1,11 @@
-//! What containers can learn of their pod, in variables and in files: fields of its object, and how much they were given.
+//! Validation of the downward API, which exposes a pod's fields and its containers' resources in environment variables and files.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, qualified_name_errors};
 use serde_json::Value;
 
 use crate::checks::{Errors, invalid_each};
 
-/// Fields that a variable can hold.
+/// The pod fields that the downward API can expose in an environment variable.
 pub(super) const IN_VARIABLES: &[&str] = &[
     "metadata.name",
     "metadata.namespace",
@@ -17,7 +17,7 @@ pub(super) const IN_VARIABLES: &[&str] = &[
     "status.podIP",
     "status.podIPs",
 ];
-/// Fields that a file can hold.
+/// The pod fields that the downward API can expose in a file.
 pub(super) const IN_FILES: &[&str] = &[
     "metadata.annotations",
     "metadata.labels",
@@ -25,7 +25,7 @@ pub(super) const IN_FILES: &[&str] = &[
     "metadata.namespace",
     "metadata.uid",
 ];
-/// Fields of pods that have a path but can be in neither.
+/// The pod fields that are valid field paths, but that neither an environment variable nor a file can expose.
 const UNSUPPORTED_FIELDS: [&str; 3] = ["spec.restartPolicy", "spec.schedulerName", "status.phase"];
 
 const RESOURCES: [&str; 6] = [
@@ -36,12 +36,12 @@ const RESOURCES: [&str; 6] = [
     "requests.ephemeral-storage",
     "requests.memory",
 ];
-/// Units in which bytes can be given.
+/// The divisors that are allowed for resources measured in bytes.
 const BYTES: [&str; 13] = [
     "1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei",
 ];
 
-/// A field of the pod's object. `facts` are those that can be had here.
+/// Validates a downward API reference to a pod field. `facts` are the fields that are allowed here.
 pub(super) fn field(reference: &Value, facts: &[&str], path: &FieldPath<'_>, errors: &mut Errors) {
     for part in ["apiVersion", "fieldPath"] {
         if reference.text(&[part]).is_empty() {
@@ -84,13 +84,13 @@ pub(super) fn field(reference: &Value, facts: &[&str], path: &FieldPath<'_>, err
     errors.push(FieldError::invalid(&name_path, given, detail));
 }
 
-/// `metadata.labels['app']` as `metadata.labels` and `app`.
+/// Splits a subscripted path such as `metadata.labels['app']` into `metadata.labels` and `app`.
 fn subscripted(name: &str) -> Option<(&str, &str)> {
     let (field, key) = name.strip_suffix("']")?.split_once("['")?;
     (!field.is_empty()).then_some((field, key))
 }
 
-/// How much of a resource a container was given. A file must say of which container.
+/// Validates a downward API reference to a container's resource. In a file, the container's name is required.
 pub(super) fn resource(
     reference: &Value,
     in_file: bool,
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_have_paths() {
+    fn downward_api_field_paths_are_validated() {
         let wrong = "ref.fieldPath: Invalid value";
         for (name, facts, expect) in [
             ("metadata.name", IN_VARIABLES, ""),
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn amounts_have_units() {
+    fn downward_api_resource_divisors_are_validated() {
         for (name, unit, expect) in [
             ("limits.cpu", "1m", ""),
             ("limits.cpu", "0", ""),

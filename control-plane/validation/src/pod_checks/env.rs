@@ -1,4 +1,4 @@
-//! Environment variables of containers, and where their values come from.
+//! Validation of the environment variables of containers, and of the sources of their values.
 
 use std::cell::LazyCell;
 use std::collections::HashMap;
@@ -63,7 +63,7 @@ fn value_from(source: &Value, has_value: bool, path: &FieldPath<'_>, errors: &mu
     errors.push(FieldError::invalid(path, "", detail));
 }
 
-/// A key of a ConfigMap or a Secret.
+/// Validates a reference to a key of a ConfigMap or a Secret.
 fn object_key(reference: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     names::subdomain(reference.text(&["name"]), &path.child("name"), errors);
     match reference.text(&["key"]) {
@@ -72,7 +72,7 @@ fn object_key(reference: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// A variable in a file that another container wrote.
+/// Validates a `fileKeyRef`, which reads a variable from a file that another container wrote.
 fn file_key(reference: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     for field in ["key", "volumeName", "path"] {
         let (text, path) = (reference.text(&[field]), path.child(field));
@@ -85,7 +85,7 @@ fn file_key(reference: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// Whole ConfigMaps and Secrets whose keys become variables.
+/// Validates `envFrom`: whole ConfigMaps and Secrets whose keys become variables.
 pub(super) fn sources(container: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     for (i, source) in container.list(&["envFrom"]).iter().enumerate() {
         let element = path.index(i);
@@ -116,7 +116,7 @@ pub(super) fn sources(container: &Value, path: &FieldPath<'_>, errors: &mut Erro
     }
 }
 
-/// The messages about a name to which more could be added, so that it may end with a dash.
+/// Validates a name as a prefix of a DNS subdomain, which may therefore end with a dash.
 fn beginning_errors(name: &str) -> Vec<String> {
     match name.strip_suffix('-').filter(|rest| !rest.is_empty()) {
         // As upstream: the character before the dash is not looked at.
@@ -130,7 +130,7 @@ fn beginning_errors(name: &str) -> Vec<String> {
     }
 }
 
-/// Files with variables are in directories that the pod's containers share.
+/// Checks that each `fileKeyRef` refers to a volume that is a directory shared by the pod's containers.
 pub(super) fn file_volumes(
     pod_context: &PodContext<'_>,
     path: &FieldPath<'_>,

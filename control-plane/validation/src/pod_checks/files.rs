@@ -1,4 +1,4 @@
-//! Volumes that hold files which the node writes: from keys of ConfigMaps and Secrets, from facts about the pod, tokens.
+//! Validation of the volumes whose files the node writes: keys of ConfigMaps and Secrets, the downward API, and tokens.
 
 use std::collections::HashSet;
 
@@ -9,12 +9,12 @@ use super::downward;
 use crate::checks::Errors;
 use crate::volume_sources::no_climbing;
 
-/// Seconds that a token must live at least,
+/// The minimum lifetime of a projected service account token, in seconds.
 const TOKEN_SECONDS_MIN: i64 = 600;
-/// and at most.
+/// The maximum lifetime of a projected service account token, in seconds.
 const TOKEN_SECONDS_MAX: i64 = 1 << 32;
 
-/// The files from the keys of one object.
+/// Validates the items that map the keys of a ConfigMap or Secret to files.
 pub(super) fn keys(source: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     mode(source, "defaultMode", path, errors);
     let list = path.child("items");
@@ -41,7 +41,7 @@ fn mode(source: &Value, field: &str, path: &FieldPath<'_>, errors: &mut Errors) 
     }
 }
 
-/// A path below another one.
+/// Validates a relative path that must stay below its base directory.
 pub(super) fn relative(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     if text.starts_with('/') {
         errors.push(FieldError::invalid(path, text, "must be a relative path"));
@@ -49,7 +49,7 @@ pub(super) fn relative(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     no_climbing(text, path, errors);
 }
 
-/// A relative path that does not begin as the names by which the node swaps files.
+/// Validates a relative path that must not begin like the reserved names that the node uses to swap files atomically.
 fn not_reserved(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     relative(text, path, errors);
     if text.starts_with("..") && !text.starts_with("../") {
@@ -57,7 +57,7 @@ fn not_reserved(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// Files with facts about the pod.
+/// Validates the files of a downward API volume.
 pub(super) fn downward(source: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     mode(source, "defaultMode", path, errors);
     for file in source.list(&["items"]) {
@@ -65,7 +65,7 @@ pub(super) fn downward(source: &Value, path: &FieldPath<'_>, errors: &mut Errors
     }
 }
 
-/// One such file. Upstream's messages do not say which.
+/// Validates one file of a downward API volume. Upstream's messages do not say which file it is.
 fn fact(file: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let name = file.text(&["path"]);
     if name.is_empty() {
@@ -93,7 +93,7 @@ fn fact(file: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     mode(file, "mode", path, errors);
 }
 
-/// Files from several sources in one directory, where no two may have the same path.
+/// Validates a projected volume, in which no two files of its sources may have the same path.
 pub(super) fn projected(source: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     mode(source, "defaultMode", path, errors);
     let mut paths = HashSet::new();
@@ -133,7 +133,7 @@ pub(super) fn projected(source: &Value, path: &FieldPath<'_>, errors: &mut Error
     }
 }
 
-/// `shown` is what the message names: the object that the file comes from, or the file.
+/// Rejects a file path that is already in `paths`. `shown` is the value in the error: the file's source object, or the file.
 fn unique<'s>(
     name: &'s str,
     shown: &str,
@@ -147,7 +147,7 @@ fn unique<'s>(
     }
 }
 
-/// A token's `path` is reported at the volume's.
+/// Validates a projected service account token. An error in its `path` is reported at the volume's field path.
 fn token(token: &Value, path: &FieldPath<'_>, volume: &FieldPath<'_>, errors: &mut Errors) {
     let seconds = token.number(&["expirationSeconds"]).unwrap_or_default();
     let detail = if seconds < TOKEN_SECONDS_MIN {

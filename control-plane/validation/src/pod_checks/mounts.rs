@@ -1,4 +1,4 @@
-//! Where a container finds its volumes: directories that are mounted, and disks that it gets as devices.
+//! Validation of a container's volume mounts and volume devices.
 
 use std::collections::{HashMap, HashSet};
 
@@ -81,7 +81,7 @@ pub(super) fn check(
     );
 }
 
-/// Errors of a path are reported at the list.
+/// Validates a mount's `subPath` and `subPathExpr`. Errors in either path are reported at the list of mounts.
 fn part_of_volume(mount: &Value, path: &FieldPath<'_>, list: &FieldPath<'_>, errors: &mut Errors) {
     let (plain, expression) = (mount.text(&["subPath"]), mount.text(&["subPathExpr"]));
     relative(plain, &list.child("subPath"), errors);
@@ -105,7 +105,7 @@ fn propagation(container: &Value, mount: &Value, list: &FieldPath<'_>, errors: &
     }
 }
 
-/// Whether what is mounted below a read-only mount is read-only, too.
+/// Validates `recursiveReadOnly`, which says whether mounts below a read-only mount are read-only too.
 fn recursion(mount: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let mode = mount.field(&["recursiveReadOnly"]).and_then(Value::as_str);
     match mode {

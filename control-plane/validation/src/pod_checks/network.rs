@@ -1,4 +1,4 @@
-//! What a pod is called in the network, and how it finds others.
+//! Validation of a pod's host name and DNS settings.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, underscored_subdomain_errors};
 use serde_json::Value;
@@ -7,7 +7,7 @@ use crate::addresses::legacy_ip;
 use crate::checks::{Errors, invalid_each};
 use crate::names;
 
-/// What the resolver of Linux' C library can take.
+/// The maximum number of nameservers, which is the limit of the resolver in Linux's C library.
 const MAX_SERVERS: usize = 3;
 const MAX_SEARCHES: usize = 32;
 const MAX_SEARCH_CHARACTERS: usize = 2048;
@@ -71,7 +71,7 @@ fn searches(searches: &[Value], path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// The name that a pod has inside, whatever it is called elsewhere.
+/// Validates `hostnameOverride`, the host name that a pod sees inside regardless of its other names.
 pub(super) fn own_host_name(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let Some(name) = spec.field(&["hostnameOverride"]).and_then(Value::as_str) else {
         return;
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn resolvers_are_found() {
+    fn pod_dns_policy_and_config_are_validated() {
         let servers = |count: usize| vec!["192.0.2.1"; count];
         for (spec, expect) in [
             (

@@ -1,5 +1,5 @@
-//! Which system a pod is for, and that it sets nothing of the other. Pod Security asks less of pods for Windows because they
-//! cannot have what it asks about; without this check, a pod that only says so would get by.
+//! Validation of a pod's `os`: it may not set fields of the other operating system. Pod Security exempts Windows pods from checks of fields
+//! that they cannot have, so without this validation a pod could evade those checks by claiming to be for Windows.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt};
 use serde_json::Value;
@@ -7,14 +7,14 @@ use serde_json::Value;
 use super::context::each_container;
 use crate::checks::Errors;
 
-/// Settings of the pod's security that stand in the spec itself.
+/// The security settings that are fields of the pod's spec itself, and not of its security context.
 const IN_SPEC: [&str; 4] = ["hostUsers", "hostPID", "hostIPC", "shareProcessNamespace"];
 
-/// What a pod for one system may not set.
+/// The fields that a pod for one operating system may not set.
 struct ForbiddenFields {
-    /// For the pod as a whole.
+    /// The forbidden fields of the pod as a whole.
     pod: &'static [&'static str],
-    /// In the security contexts of its containers.
+    /// The forbidden fields in the security contexts of the pod's containers.
     container: &'static [&'static str],
     detail: &'static str,
 }
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_sets_nothing_of_the_other_system() {
+    fn pod_may_not_set_fields_of_the_other_operating_system() {
         let capabilities = json!({"capabilities": {"add": ["SYS_ADMIN"]}});
         let options = json!({"windowsOptions": {"hostProcess": true}});
         let no_windows = "spec.containers[0].securityContext.windowsOptions: Forbidden: windows options cannot be set for a linux pod";

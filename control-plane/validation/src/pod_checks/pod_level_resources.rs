@@ -36,7 +36,7 @@ fn name(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// Together, containers may not ask for more than the pod does; none of them may have more than the pod.
+/// Checks that the containers together request no more than the pod, and that no container's limit exceeds the pod's.
 fn containers_fit(
     pod_context: &PodContext<'_>,
     resources: &Value,
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn containers_fit_into_their_pod() {
+    fn container_resources_must_fit_within_pod_level_resources() {
         let pod = json!({"spec": {
             "resources": {"limits": {"cpu": "1"}, "requests": {"cpu": "1"}},
             "containers": [{"name": "c", "resources": {"limits": {"cpu": "3"}, "requests": {"cpu": "2"}}}]}});

@@ -1,4 +1,4 @@
-//! Ports of containers, and those of the node that they take.
+//! Validation of container ports and host ports.
 
 use std::collections::HashSet;
 
@@ -39,7 +39,7 @@ fn number(port: &Value, field: &str) -> i64 {
     port.number(&[field]).unwrap_or_default()
 }
 
-/// Two containers may not have the same port of the node.
+/// Checks that no two containers use the same host port.
 pub(super) fn taken_twice(containers: &[Value], path: &FieldPath<'_>, errors: &mut Errors) {
     let mut taken = HashSet::new();
     for (i, container) in containers.iter().enumerate() {
@@ -62,7 +62,7 @@ pub(super) fn taken_twice(containers: &[Value], path: &FieldPath<'_>, errors: &m
     }
 }
 
-/// In the node's network, a container has the ports that it listens on and no others.
+/// Checks that, in the host's network, a container's host ports equal its container ports.
 pub(super) fn in_host_network(
     pod_context: &PodContext<'_>,
     path: &FieldPath<'_>,

@@ -1,4 +1,4 @@
-//! Probes, by which the node asks whether a container is well, and hooks, which run when it starts and stops.
+//! Validation of a container's probes and lifecycle hooks.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, http_header_name_errors};
 use serde_json::Value;
@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::context::PodContext;
 use crate::checks::{Errors, invalid_each, not_negative, port, supported};
 
-/// The probes and hooks of one container.
+/// Validates the probes and lifecycle hooks of one container.
 pub(super) fn check(
     pod_context: &PodContext<'_>,
     container: &Value,
@@ -59,7 +59,7 @@ fn probe(probe: &Value, name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// What a probe or a hook does: exactly one thing. `grace_seconds` bounds how long it may sleep.
+/// Validates the handler of a probe or hook, which must have exactly one action. `grace_seconds` limits how long it may sleep.
 fn handler(handler: &Value, grace_seconds: i64, path: &FieldPath<'_>, errors: &mut Errors) {
     let mut found = false;
     for kind in ["exec", "httpGet", "tcpSocket", "grpc", "sleep"] {

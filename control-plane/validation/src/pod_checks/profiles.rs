@@ -14,11 +14,11 @@ pub(crate) const SECCOMP_OF_POD: &str = "seccomp.security.alpha.kubernetes.io/po
 pub(crate) const SECCOMP_OF_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
 pub(crate) const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
 const ON_NODE: &str = "localhost/";
-/// Longest path of a file on Linux.
+/// The maximum length of a file path on Linux.
 const PATH_BYTES: usize = 4095;
 const TYPES: [&str; 3] = ["Localhost", "RuntimeDefault", "Unconfined"];
 
-/// The field `seccompProfile` of a security context.
+/// Validates the `seccompProfile` of a security context.
 pub(super) fn seccomp(context: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let Some(profile) = context.field(&["seccompProfile"]) else {
         return;
@@ -58,7 +58,7 @@ fn profile_type(profile: &Value, missing: &str, path: &FieldPath<'_>, errors: &m
     }
 }
 
-/// The field `appArmorProfile` of a security context.
+/// Validates the `appArmorProfile` of a security context.
 pub(super) fn app_armor(context: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     if let Some(profile) = context.field(&["appArmorProfile"]) {
         app_armor_profile(profile, &path.child("appArmorProfile"), errors);
@@ -93,7 +93,7 @@ fn app_armor_profile(profile: &Value, path: &FieldPath<'_>, errors: &mut Errors)
     }
 }
 
-/// The old annotations of a pod or a template: they name profiles, and containers that exist.
+/// Validates the legacy profile annotations of a pod or template. They must name valid profiles and existing containers.
 pub(super) fn annotations(holder: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let all = || {
         let all = holder.annotations().into_iter().flatten();
@@ -136,7 +136,7 @@ pub(super) fn annotations(holder: &Value, path: &FieldPath<'_>, errors: &mut Err
     }
 }
 
-/// Where a new pod or template has both, field and annotation must say the same.
+/// Checks that a profile's field and annotation agree, if a new pod or template has both.
 pub(crate) fn agree(holder: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     if holder.annotations().is_none() {
         return;
@@ -212,7 +212,7 @@ fn same(
     }
 }
 
-/// The field that an old annotation of AppArmor stands for; none if it is malformed.
+/// Converts the value of a legacy AppArmor annotation to the equivalent field. Returns `None` if it is malformed.
 pub(crate) fn from_annotation(stated: &str) -> Option<Value> {
     let profile = match (stated, stated.strip_prefix(ON_NODE)) {
         ("unconfined", _) => json!({"type": "Unconfined"}),
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn profiles_have_types() {
+    fn security_profile_types_are_validated() {
         for (profile, seccomp_says, app_armor_says) in [
             (json!({"type": "RuntimeDefault"}), "", ""),
             (
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn annotations_say_what_fields_say() {
+    fn profile_annotations_must_agree_with_the_fields() {
         let pod = |annotation: &str, context: Value| {
             json!({"metadata": {"annotations": {format!("{APP_ARMOR}c"): annotation}},
                 "spec": {"containers": [{"name": "c", "securityContext": context}]}})

@@ -1,4 +1,4 @@
-//! When a single container is started again, where it differs from its pod.
+//! Validation of a container's own restart policy and restart rules, which override its pod's.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt};
 use serde_json::Value;
@@ -11,7 +11,7 @@ const OPERATORS: [&str; 2] = ["In", "NotIn"];
 const MAX_RULES: usize = 20;
 const MAX_EXIT_CODES: usize = 255;
 
-/// For an init container: rules say nothing without a policy.
+/// Validates the restart policy and rules of an init container. Rules require a policy.
 pub(super) fn check_init(container: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     match container.field(&["restartPolicy"]) {
         None => policy_for_rules(container, path, errors),

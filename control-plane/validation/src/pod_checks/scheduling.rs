@@ -1,4 +1,4 @@
-//! When and where a pod is placed: gates that hold it back, and how pods are spread.
+//! Validation of a pod's scheduling gates and topology spread constraints.
 
 use std::collections::HashSet;
 
@@ -83,7 +83,7 @@ fn positive(number: Option<i64>, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-/// Constraints after which another one says the same of the same domains.
+/// Returns the indexes of the spread constraints that a later one repeats, with the same `topologyKey` and `whenUnsatisfiable`.
 fn repeated(constraints: &[Value]) -> HashSet<usize> {
     let mut later = HashSet::new();
     let kinds = constraints.iter().enumerate().rev();
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_are_spread_in_one_way() {
+    fn topology_spread_constraints_are_validated() {
         let zone = |more: Value| {
             let mut constraint =
                 json!({"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule"});

@@ -1,4 +1,4 @@
-//! Security contexts: as whom a pod and its containers run, and what they may do.
+//! Validation of the security contexts of a pod and its containers.
 
 use std::collections::HashSet;
 
@@ -9,9 +9,9 @@ use super::context::{PodContext, each_container};
 use super::{profiles, windows};
 use crate::checks::{Errors, one_of_if_set};
 
-/// Longest name of a kernel parameter.
+/// The maximum length of a sysctl's name.
 const SYSCTL_BYTES: usize = 253;
-/// Kernel parameters that every IPC namespace has for itself.
+/// The sysctls that are specific to an IPC namespace.
 const OF_IPC: [&str; 10] = [
     "kernel.sem",
     "kernel.shmall",
@@ -69,7 +69,7 @@ pub(super) fn of_pod(pod_context: &PodContext<'_>, path: &FieldPath<'_>, errors:
     one_of_if_set(context, "seLinuxChangePolicy", policies, path, errors);
 }
 
-/// The number of a user or group.
+/// Validates a user or group ID.
 pub(crate) fn identity(number: Option<i64>, path: &FieldPath<'_>, errors: &mut Errors) {
     if let Some(number) = number.filter(|number| !(0..=i64::from(i32::MAX)).contains(number)) {
         let detail = "must be between 0 and 2147483647, inclusive";
@@ -113,7 +113,8 @@ fn is_kernel_parameter(name: &str) -> bool {
     name.len() <= SYSCTL_BYTES && name.split(['.', '/']).all(is_part)
 }
 
-/// `net/ipv4/conf/eth0.100/x` as `net.ipv4.conf.eth0/100.x`: the first separator says which one separates.
+/// Converts a sysctl name to its dotted form: `net/ipv4/conf/eth0.100/x` becomes `net.ipv4.conf.eth0/100.x`. The first separator in the
+/// name determines which form it has.
 fn dotted(name: &str) -> String {
     let first = name.find(['.', '/']);
     if first.is_none_or(|at| name.as_bytes()[at] == b'.') {
@@ -127,7 +128,7 @@ fn dotted(name: &str) -> String {
     name.chars().map(swap).collect()
 }
 
-/// The field that says whether a pod shares the node's own value.
+/// Returns the spec field (`hostNetwork` or `hostIPC`) that makes a pod share this sysctl with its node, if there is one.
 fn namespace(name: &str) -> Option<&'static str> {
     if name.starts_with("net.") {
         return Some("hostNetwork");
@@ -179,7 +180,7 @@ pub(super) fn of_container(
     profiles::app_armor(context, path, errors);
 }
 
-/// A pod with users of its own cannot share the rest with its node.
+/// Checks that a pod with its own user namespace shares no other namespace with its node.
 pub(super) fn own_users(pod_context: &PodContext<'_>, path: &FieldPath<'_>, errors: &mut Errors) {
     const DETAIL: &str = "when `hostUsers` is false";
     if pod_context.shares_users() {
@@ -220,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_of_pods() {
+    fn invalid_pod_security_contexts_are_rejected() {
         let sysctl = |name: &str| json!({"hostNetwork": true, "hostIPC": true, "securityContext": {"sysctls": [{"name": name}]}});
         for (spec, expect) in [
             (json!({"securityContext": {"runAsUser": 2147483647}}), ""),
@@ -260,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_of_containers() {
+    fn invalid_container_security_contexts_are_rejected() {
         let holder = json!({"spec": {}});
         let pod_context = PodContext::of(&holder, true, None);
         for (context, expect) in [

@@ -1,4 +1,4 @@
-//! Volumes: each has a name and one source.
+//! Validation of a pod's volumes, each of which has a name and exactly one source.
 
 use std::collections::{HashMap, HashSet};
 
@@ -13,7 +13,7 @@ use crate::template_metadata::template_metadata;
 use crate::volume_sources::{self, VolumeOwner};
 use crate::{claim_checks, names};
 
-/// Every source in the order in which upstream looks for them, and how it calls one that comes second.
+/// The volume sources in the order in which upstream checks them, each with the name that its error uses if it is a volume's second source.
 const SOURCES: [(&str, &str); 30] = [
     ("emptyDir", "emptyDir"),
     ("hostPath", "hostPath"),
@@ -46,10 +46,10 @@ const SOURCES: [(&str, &str); 30] = [
     ("ephemeral", "ephemeral"),
     ("image", "image"),
 ];
-/// What the name of a volume and the address of its iSCSI target may have together.
+/// The maximum combined length of a volume's name and the address of its iSCSI target.
 const ISCSI_BYTES: usize = 64;
 
-/// Checks the volumes of a spec; gives those that can be mounted.
+/// Validates the volumes of a spec, and returns those that can be mounted, by name.
 pub(super) fn check<'s>(
     pod_context: &PodContext<'s>,
     path: &FieldPath<'_>,
@@ -84,7 +84,7 @@ pub(super) fn check<'s>(
     known
 }
 
-/// The claims that will be made for the pod.
+/// Returns the names of the claims that will be created for the pod's ephemeral volumes.
 fn created_claims(pod_context: &PodContext<'_>, volumes: &[Value]) -> HashSet<String> {
     let pod = pod_context.pod_name();
     let volumes = volumes.iter().filter(|_| !pod.is_empty());
@@ -185,7 +185,7 @@ fn iscsi_name(volume: &Value, source: &Value, path: &FieldPath<'_>, errors: &mut
     }
 }
 
-/// A claim is made from a template, and called after the pod and the volume.
+/// Validates an ephemeral volume, whose claim is created from a template and named after the pod and the volume.
 fn ephemeral(
     pod_context: &PodContext<'_>,
     volume: &Value,

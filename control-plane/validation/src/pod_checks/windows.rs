@@ -1,4 +1,4 @@
-//! What only containers for Windows have: accounts of a domain, and processes that run on the node itself.
+//! Validation of the options of Windows containers: domain accounts, and host processes that run on the node itself.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt};
 use serde_json::Value;
@@ -13,7 +13,7 @@ const USER_BYTES: usize = 104;
 const NETBIOS_CHARACTERS: usize = 15;
 const DNS_LABEL_BYTES: usize = 63;
 
-/// The `windowsOptions` of a security context.
+/// Validates the `windowsOptions` of a security context.
 pub(super) fn options(context: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let Some(options) = context.field(&["windowsOptions"]) else {
         return;
@@ -43,7 +43,7 @@ pub(super) fn options(context: &Value, path: &FieldPath<'_>, errors: &mut Errors
     }
 }
 
-/// What is wrong with `user` or `DOMAIN\user`.
+/// Returns the errors in a Windows account name of the form `user` or `DOMAIN\user`.
 fn account_errors(name: &str) -> Vec<String> {
     let one = |problem: &str| vec![problem.to_owned()];
     if name.is_empty() {
@@ -101,7 +101,7 @@ fn is_dns(domain: &str) -> bool {
     })
 }
 
-/// Either all containers run as processes of the node, in its network, or none.
+/// Checks that either all containers or none are host processes, and that host processes use the node's network.
 pub(super) fn host_processes(
     pod_context: &PodContext<'_>,
     path: &FieldPath<'_>,
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn accounts_have_a_user_and_perhaps_a_domain() {
+    fn windows_account_has_a_user_and_an_optional_domain() {
         for (name, expect) in [
             ("ContainerUser", ""),
             (r"CONTOSO\web", ""),

@@ -1,4 +1,4 @@
-//! What users should know of single containers: variables that hide others, parts of bytes, profiles in old annotations.
+//! Warnings about single containers: environment variables that hide others, fractional bytes, and profiles in legacy annotations.
 
 use std::collections::HashSet;
 
@@ -52,7 +52,8 @@ pub(super) fn check(holder: &Value, is_pod: bool, path: &FieldPath<'_>, warnings
     });
 }
 
-/// A variable may be built on an earlier one of its name. Otherwise it hides that one, and `apply` cannot tell the two apart.
+/// Warns about an environment variable that hides an earlier one of the same name, which `apply` cannot tell apart. A variable that builds
+/// on the earlier one is fine.
 fn hidden_variables(container: &Value, list: &FieldPath<'_>, warnings: &mut Warnings) {
     let mut known = HashSet::new();
     for (i, variable) in container.list(&["env"]).iter().enumerate() {
@@ -79,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn variables_are_hidden_or_extended() {
+    fn repeated_variable_causes_a_warning_unless_it_extends_the_earlier_one() {
         for (value, is_reported) in [("b", true), ("$(A)", true), ("b-$(A)", false)] {
             let pod = json!({"spec": {"containers": [{"name": "c", "env": [{"name": "A", "value": "a"}, {"name": "A", "value": value}]}]}});
             let mut warnings = Warnings(Vec::new());

@@ -1,14 +1,14 @@
-//! Files of one volume that overlap: of two with the same path, one is lost, and a file is no directory.
+//! Warnings about overlapping files in one volume: of two files with the same path one is lost, and a file cannot also be a directory.
 
 use api_machinery::{ObjectExt, go_quote};
 use serde_json::Value;
 
 use super::Warnings;
 
-/// Files of a volume that are compared. Each is compared with all before it.
+/// The maximum number of a volume's files that are checked for overlaps, since each is compared with all earlier ones.
 const MAX_FILES: usize = 1000;
 
-/// Where a file is, and where it comes from if that is not the same for all.
+/// A file in a volume: its path, and its source if the volume has several.
 #[derive(Clone, PartialEq, Eq)]
 struct File<'v> {
     path: &'v str,
@@ -85,7 +85,7 @@ fn items_of<'v>(items: &'v [Value], source: &str) -> Vec<File<'v>> {
     items.iter().map(file).collect()
 }
 
-/// The files from one source of a projected volume; none where it gives all keys of an object.
+/// Returns the files of one source of a projected volume. It returns none if the source projects all keys of an object.
 fn files_of(source: &Value) -> Vec<File<'_>> {
     for (field, kind) in [("configMap", "ConfigMap"), ("secret", "Secret")] {
         let items = source.list(&[field, "items"]);

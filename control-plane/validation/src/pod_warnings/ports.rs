@@ -1,4 +1,4 @@
-//! What users should know of ports: those that two containers both claim, in part or by name.
+//! Warnings about ports that two containers both declare, with an overlapping definition or the same name.
 
 use std::collections::HashMap;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::Warnings;
 use crate::pod_checks::each_container;
 
-/// Ports of a pod that are compared. Each is compared with all before it.
+/// The maximum number of a pod's ports that are checked for overlaps, since each is compared with all earlier ones.
 const MAX_PORTS: usize = 1000;
 
 struct Port<'p> {
@@ -69,7 +69,7 @@ pub(super) fn check(spec: &Value, path: &FieldPath<'_>, warnings: &mut Warnings)
     }
 }
 
-/// How two definitions of the same port of the pod get on with each other.
+/// Describes the conflict between two definitions of the same port of a pod, if there is one.
 fn conflict(port: &Port<'_>, other: &Port<'_>) -> Option<&'static str> {
     let same_port = port.host_port == other.host_port;
     if same_port && port.host_ip == other.host_ip {
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_meet() {
+    fn overlapping_container_ports_cause_warnings() {
         let port = |more: Value| {
             let mut port = json!({"containerPort": 80, "protocol": "TCP"});
             more.as_object()

@@ -1,4 +1,4 @@
-//! Tables of Services and what the rules make of them.
+//! Table-driven tests of the defaulting and validation of Services.
 
 use super::*;
 use crate::check::{created, stored, updated};
@@ -92,7 +92,7 @@ fn errors_are_upstreams() {
 }
 
 #[test]
-fn updates_keep_what_was_allocated() {
+fn service_updates_keep_allocated_addresses_and_ports() {
     let allocated = json!({"type": "NodePort", "clusterIP": "10.43.0.9", "ports": [{"port": 80, "nodePort": 30080}]});
     let old = stored(&Service, service(allocated));
     let mut new =
@@ -116,7 +116,7 @@ fn updates_keep_what_was_allocated() {
 }
 
 #[test]
-fn what_only_the_old_type_had_goes() {
+fn changing_the_service_type_drops_the_fields_of_the_old_type() {
     let external = json!({"externalIPs": ["198.51.100.7"], "ports": [{"port": 80}]});
     let old = stored(&Service, service(external));
     let mut inner = old.clone();
@@ -138,7 +138,7 @@ fn what_only_the_old_type_had_goes() {
 }
 
 #[test]
-fn entry_points_are_addresses_or_names() {
+fn load_balancer_ingress_points_must_be_addresses_or_host_names() {
     for (point, expected) in [
         (json!({"ip": "10.0.0.1", "ipMode": "VIP"}), ""),
         (json!({"hostname": "a.example"}), ""),

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::{Errors, VolumeOwner};
 
-/// Characters of a volume's name and its portal, where the initiator is named.
+/// The maximum combined length of an iSCSI volume's name and its portal, if the initiator is named.
 const NAMED_INITIATOR_LIMIT: usize = 64;
 
 pub(super) fn partition(
@@ -97,7 +97,7 @@ pub(super) fn iscsi(
     }
 }
 
-/// The name of an initiator or a target (RFC 3721).
+/// Validates the name of an iSCSI initiator or target (RFC 3721).
 fn initiator_name(name: &str, holder: VolumeOwner<'_>, path: &FieldPath<'_>, errors: &mut Errors) {
     const FORMAT: &str = "must be valid format";
     let detail = match name.get(..3) {
@@ -111,7 +111,7 @@ fn initiator_name(name: &str, holder: VolumeOwner<'_>, path: &FieldPath<'_>, err
     errors.push(FieldError::invalid(path, name, detail));
 }
 
-/// `iqn.2001-04.com.example:storage`
+/// Returns whether the name is an iSCSI qualified name, such as `iqn.2001-04.com.example:storage`.
 fn is_qualified(name: &str) -> bool {
     let owner = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'.';
     let unique = |c: char| !c.is_ascii_whitespace() && !",;*&$|".contains(c);
@@ -134,7 +134,7 @@ fn is_qualified(name: &str) -> bool {
     })
 }
 
-/// `eui.` or `naa.` and so many letters and digits.
+/// Returns whether an `eui.` or `naa.` name has `count` letters and digits after its prefix.
 fn has_digits(name: &str, count: usize) -> bool {
     let digits = name.as_bytes().get(4..).unwrap_or_default();
     digits.len() == count && digits.iter().all(u8::is_ascii_alphanumeric)
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn initiators_have_names_of_three_kinds() {
+    fn iscsi_names_may_be_iqn_eui_or_naa() {
         for (name, is_right) in [
             ("iqn.2001-04.com.example:storage.disk", true),
             ("iqn.2001-04.com.example", false),

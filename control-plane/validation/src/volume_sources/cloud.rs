@@ -1,4 +1,4 @@
-//! Disks and shares of Azure.
+//! Validation of Azure disk and file share volume sources.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt};
 use serde_json::Value;

@@ -84,7 +84,7 @@ pub(super) fn quobyte(
     }
 }
 
-/// `host:port`; an address with colons stands in brackets.
+/// Returns whether the text has the form `host:port`. An address that contains colons must be in brackets.
 fn is_host_and_port(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else {
         return false;
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn registries_are_hosts_with_ports() {
+    fn volume_registries_must_be_hosts_with_ports() {
         for (text, is_right) in [
             ("registry:7861", true),
             ("[2001:db8::1]:7861", true),

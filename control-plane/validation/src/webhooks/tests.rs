@@ -1,4 +1,4 @@
-//! Configurations in, errors in upstream's words out.
+//! Tests of webhook configurations, with errors in upstream's words.
 
 use serde_json::json;
 
@@ -27,7 +27,7 @@ fn check(changes: &Value, expect: &[&str]) {
 }
 
 #[test]
-fn webhooks_are_completed() {
+fn webhook_defaults_are_applied() {
     let kept = stored(
         &Webhooks { mutating: true },
         json!({"webhooks": [{"rules": [{}], "clientConfig": {"service": {}}}]}),
@@ -42,7 +42,7 @@ fn webhooks_are_completed() {
 }
 
 #[test]
-fn fields_are_checked() {
+fn webhook_fields_are_validated() {
     check(&json!({}), &[]);
     check(
         &json!({"name": "a.b"}),
@@ -83,7 +83,7 @@ fn fields_are_checked() {
 }
 
 #[test]
-fn rules_are_checked() {
+fn webhook_rules_are_validated() {
     let rule = |resources: Value| {
         json!({"rules": [
             {"operations": ["*", "GET"], "apiGroups": ["*", ""], "apiVersions": [""], "resources": resources},
@@ -116,7 +116,7 @@ fn rules_are_checked() {
 }
 
 #[test]
-fn scheduling_fields_are_checked() {
+fn webhook_client_config_is_validated() {
     let config = |config: Value| json!({"clientConfig": config});
     check(
         &config(json!({})),
@@ -144,7 +144,7 @@ fn scheduling_fields_are_checked() {
 }
 
 #[test]
-fn old_configurations_may_stay_as_they_are() {
+fn old_webhook_configurations_keep_their_existing_violations() {
     let old = configuration(&json!({
         "sideEffects": "Unknown", "admissionReviewVersions": ["v2"], "objectSelector": {"matchLabels": {"a": "-"}},
     }));

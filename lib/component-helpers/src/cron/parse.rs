@@ -12,12 +12,12 @@ const MONTHS: [&str; 12] = [
 ];
 const DAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 
-/// Why a text is no schedule.
+/// The reason why a text is not a valid cron schedule.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum ScheduleError {
     #[error("empty spec string")]
     Empty,
-    /// Upstream's parser panics here, and its API server passes the panic's text on.
+    /// The text has a time zone but no schedule. Upstream's parser panics here, and its API server passes the panic's text on.
     #[error("invalid schedule format: runtime error: slice bounds out of range [:-1]")]
     ZoneAlone,
     #[error("provided bad location {0}: unknown time zone {0}")]
@@ -49,11 +49,11 @@ pub enum ScheduleError {
 struct Bounds {
     lowest: i64,
     highest: i64,
-    /// Names of values, the first for `lowest`.
+    /// The names that may stand for values, beginning with that of `lowest`.
     names: &'static [&'static str],
 }
 
-/// Whether Go would find a zone of this very name.
+/// Returns whether Go would find a time zone with exactly this name.
 pub fn is_time_zone(name: &str) -> bool {
     name == "Local" || named_zone(name).is_some()
 }
@@ -108,7 +108,7 @@ pub(super) fn rule(text: &str) -> Result<Rule, ScheduleError> {
     }))
 }
 
-/// Ranges with commas between them.
+/// Parses a cron field, which is a comma-separated list of ranges.
 fn field(
     text: &str,
     lowest: i64,
@@ -129,7 +129,7 @@ fn field(
     Ok(field)
 }
 
-/// `*`, `N` or `N-M`, each with or without `/STEP`.
+/// Parses one range of a cron field: `*`, `N` or `N-M`, with an optional `/STEP`.
 fn range(part: &str, bounds: &Bounds) -> Result<Field, ScheduleError> {
     let Bounds {
         lowest, highest, ..
@@ -174,7 +174,7 @@ fn range(part: &str, bounds: &Bounds) -> Result<Field, ScheduleError> {
     })
 }
 
-/// A number or a name.
+/// Parses one value of a cron field, given as a number or a name.
 fn value(text: &str, bounds: &Bounds) -> Result<i64, ScheduleError> {
     let lower = text.to_lowercase();
     let mut named = (bounds.lowest..).zip(bounds.names);

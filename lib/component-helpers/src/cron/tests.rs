@@ -1,4 +1,4 @@
-//! Schedules against examples, and against a plain model that looks at every minute.
+//! Tests of cron schedules against examples, and against a simple model that checks every minute.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -17,7 +17,7 @@ fn check(text: &str, from: &str, expect: &str) {
 }
 
 #[test]
-fn the_next_time() {
+fn schedule_gives_the_expected_next_time() {
     let from = "2026-01-01T00:00:00Z"; // a Thursday
     check("* * * * *", from, "2026-01-01T00:01:00Z");
     check(
@@ -66,7 +66,7 @@ fn a_time_zone_shifts_the_schedule() {
     );
 }
 
-/// A bare machine, and most container images, have no files of time zones.
+/// The time zone database is compiled in, because a bare machine and most container images have no time zone files.
 #[test]
 fn the_binary_carries_the_time_zones() {
     let zones = jiff::tz::TimeZoneDatabase::bundled();
@@ -74,7 +74,7 @@ fn the_binary_carries_the_time_zones() {
 }
 
 #[test]
-fn schedules_are_read_or_refused_in_upstreams_words() {
+fn schedules_are_parsed_or_rejected_with_upstream_messages() {
     for (schedule, expect) in [
         ("* * * * *", ""),
         ("*/15 0-6 1,,15 jan-mar mon", ""),
@@ -129,7 +129,7 @@ fn schedules_are_read_or_refused_in_upstreams_words() {
 }
 
 #[test]
-fn zones_have_one_spelling() {
+fn time_zone_names_are_case_sensitive() {
     for (name, known) in [
         ("Europe/Berlin", true),
         ("UTC", true),
@@ -140,7 +140,7 @@ fn zones_have_one_spelling() {
     }
 }
 
-/// A field in one of its spellings, and the values that it means. None stands for a star.
+/// Generates a random cron field in one of its spellings, with the values that it means. `None` stands for `*`.
 fn any_field(random: &mut StdRng, lowest: i8, highest: i8) -> (String, Option<Vec<i8>>) {
     let from = random.random_range(lowest..=highest);
     let to = random.random_range(from..=highest);
@@ -164,7 +164,7 @@ fn any_field(random: &mut StdRng, lowest: i8, highest: i8) -> (String, Option<Ve
 }
 
 #[test]
-fn every_schedule_that_is_accepted_comes_when_the_model_says() {
+fn every_valid_schedule_fires_when_the_model_says() {
     const MINUTES: i64 = 3 * 24 * 60;
     let mut random = StdRng::seed_from_u64(30);
     let mut come = 0;

@@ -1,11 +1,11 @@
-//! A pod in JSON, as the API server has it.
+//! Implements `PodView` for a pod in JSON, as the API server has it.
 
 use serde_json::Value;
 
 use super::{ContainerResources, ContainerType, Field, PodView, ResourceList, StatusResources};
 use crate::Quantity;
 
-/// A map of quantities; what is not one is left out.
+/// Parses a map of quantities, skipping invalid entries.
 pub fn quantities(value: Option<&Value>) -> ResourceList {
     let pairs = value.and_then(Value::as_object).into_iter().flatten();
     let pairs = pairs.filter_map(|(name, value)| Some((name.clone(), quantity(value)?)));
@@ -28,7 +28,7 @@ fn name(container: &Value) -> &str {
     container["name"].as_str().unwrap_or_default()
 }
 
-/// From the `resources` of a spec or a status, if it has them.
+/// Returns the requests or limits in the `resources` of a spec or status, if it has that field.
 fn resources(parent: &Value, field: Field) -> Option<ResourceList> {
     let resources = parent["resources"].as_object()?;
     Some(quantities(resources.get(field.as_str())))

@@ -1,4 +1,4 @@
-//! Sums of pods, as upstream's `PodRequests` and `PodLimits` have them.
+//! Tests that a pod's totals match upstream's `PodRequests` and `PodLimits`.
 
 use serde_json::{Value, json};
 
@@ -50,7 +50,7 @@ fn a_pod_that_is_resized_is_charged_with_the_larger_size() {
 }
 
 #[test]
-fn an_init_container_runs_beside_the_sidecars_before_it() {
+fn init_container_counts_together_with_the_sidecars_before_it() {
     let sidecar = json!({"restartPolicy": "Always", "resources": cpu("2")});
     let init = json!({"resources": cpu("4")});
     for (order, expected) in [
@@ -74,7 +74,7 @@ fn pod_level_resources_replace_the_sum_also_for_huge_pages() {
 }
 
 #[test]
-fn overhead_does_not_make_a_limit() {
+fn overhead_is_added_only_to_limits_that_are_set() {
     let pod = json!({"spec": {"overhead": {"cpu": "1", "memory": "1", "ephemeral-storage": "1"},
         "containers": [{"resources": {"limits": {"cpu": "1", "memory": "0"}}}]}});
     assert_eq!(

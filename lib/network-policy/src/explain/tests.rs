@@ -1,4 +1,4 @@
-//! Policies as the API gives them, through the wire format, against connections.
+//! Tests that evaluate connections against policies, which pass from their API form through the wire format.
 
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
@@ -24,7 +24,7 @@ fn record(pod: Value) -> Pod {
     Pod::from(&from_value::<core::Pod>(pod).unwrap())
 }
 
-/// With policies for `a/db`.
+/// Builds a test cluster with the given policy specs for the pod `a/db`.
 fn cluster(specs: &[Value]) -> State {
     let pods = [
         ("a", "db", DB),
@@ -72,7 +72,7 @@ fn explain<'a>(state: &'a State, from: &str, to: &str, port: u16) -> Explanation
 }
 
 #[test]
-fn peers_mean_the_same_in_both_directions() {
+fn peers_match_the_same_for_ingress_and_egress() {
     let (api, b) = (
         json!({"matchLabels": {"app": "api"}}),
         json!({"matchLabels": {"team": "b"}}),
@@ -118,7 +118,7 @@ fn peers_mean_the_same_in_both_directions() {
 }
 
 #[test]
-fn ports_are_those_of_the_destination() {
+fn rule_ports_are_matched_against_the_destination() {
     let table: [(Value, &[u16]); 7] = [
         (json!({"port": 80}), &[80]),
         (json!({"port": 80, "endPort": 81}), &[80, 81]),
@@ -177,7 +177,7 @@ a/api (10.0.0.2) to a/db (10.0.0.1), TCP port 80: allowed
 }
 
 #[test]
-fn finished_pods_and_those_of_the_host_have_no_address() {
+fn finished_pods_and_host_network_pods_have_no_address() {
     assert_eq!(record(pod("a", "db", DB)).ips.len(), 1);
     let changes = [
         ("spec", "hostNetwork", json!(true)),

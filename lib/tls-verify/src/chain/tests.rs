@@ -1,4 +1,4 @@
-//! Chains with the verdicts of Go's `crypto/x509`, for servers and for clients.
+//! Tests that server and client certificate chains get the same verdicts as from Go's `crypto/x509`.
 
 use rcgen::ExtendedKeyUsagePurpose::{Any, ClientAuth, ServerAuth};
 use rcgen::{
@@ -28,7 +28,7 @@ fn critical(oid: &[u64], content: &[u8]) -> Vec<CustomExtension> {
     vec![extension]
 }
 
-/// Whether a server and a client are accepted whose chain of three has one part changed.
+/// Returns whether a chain of three certificates with one part changed is accepted for a server, and for a client.
 fn verdicts(changed: Part, change: Change) -> (bool, bool) {
     let params = |part: Part| {
         let names = Vec::from_iter((part == Leaf).then(|| "hook.example.org".to_owned()));
@@ -65,7 +65,7 @@ fn verdicts(changed: Part, change: Change) -> (bool, bool) {
 }
 
 #[test]
-fn chains_get_the_verdicts_of_go() {
+fn chains_are_accepted_or_rejected_as_in_go() {
     const ALL: &[Part] = &[Root, Intermediate, Leaf];
     const CAS: &[Part] = &[Root, Intermediate];
     const ANY_POLICY: &[u8] = &[0x30, 8, 0x30, 6, 0x06, 4, 0x55, 0x1d, 0x20, 0];
@@ -101,7 +101,7 @@ fn chains_get_the_verdicts_of_go() {
     }
 }
 
-/// From `openssl x509 -req` without extensions. The CA has version 1 too.
+/// The certificates come from `openssl x509 -req` without extensions. The CA is version 1 too.
 #[test]
 fn certificates_of_version_one_are_verified() {
     let pem = CertificateDer::pem_slice_iter(include_bytes!("version_one.pem"));

@@ -21,7 +21,7 @@ use crate::tls;
 
 /// How long one server may take to accept a connection, TLS included.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// After this time the next server is tried beside those that have not responded yet.
+/// The delay after which the next server is tried in parallel with those that have not responded yet.
 const HEAD_START: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
@@ -32,7 +32,7 @@ pub(super) struct Connector {
 }
 
 impl Connector {
-    /// Fails if the certificates are unusable now. They are read again for each connection.
+    /// Creates a connector. Fails if the certificates are unusable now; they are read again for each connection.
     pub(super) fn new(servers: Servers, ca: Pem, identity: Identity) -> Result<Self, AgentError> {
         let connector = Connector {
             servers,
@@ -57,7 +57,7 @@ impl Connector {
     }
 }
 
-/// The error names every server with its own cause.
+/// Connects to the servers with staggered starts, and returns the first that succeeds. The error names every server with its own cause.
 async fn first_to_connect<T, F: Future<Output = io::Result<T>>>(
     servers: Vec<Server>,
     open: impl Fn(Server) -> F,
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_server_costs_a_second_and_a_foreign_one_nothing() {
+    async fn silent_server_delays_connecting_by_a_second_and_an_untrusted_one_not_at_all() {
         let (host, seconds) = try_all(&["silent", "foreign", "silent", "good"]).await;
         assert_eq!((host.unwrap(), seconds), ("good".into(), 2));
         let (error, seconds) = try_all(&["silent", "foreign"]).await;

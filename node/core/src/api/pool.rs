@@ -1,7 +1,7 @@
-//! HTTP/2 connections to the API server, as many as the open requests need.
+//! A pool of HTTP/2 connections to the API server, as many as the open requests need.
 //!
-//! A server runs a limited number of streams on one connection and hyper queues the rest without a word, behind watches that never
-//! end. So the streams are counted here, and a further connection is opened before the limit is reached, as client-go does.
+//! A server allows a limited number of streams per connection, and hyper silently queues further requests behind watches that never end.
+//! The pool therefore counts streams, and opens another connection before the limit is reached, as client-go does.
 
 use std::io;
 use std::sync::Arc;
@@ -19,19 +19,20 @@ use kube::client::Body;
 use parking_lot::Mutex;
 use tower::BoxError;
 
-/// Masters allow 100. The rest is for streams that have ended here, but not yet there.
+/// The maximum number of streams that the client opens per connection. Masters allow 100, and the margin is for streams that have ended on
+/// the client but not yet on the server.
 const STREAMS_PER_CONNECTION: usize = 90;
-/// A silent connection is probed this often, so that a dead master is noticed.
+/// The interval at which an idle connection is pinged, so that a dead master is noticed.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(3);
-/// A probe unanswered for this long ends the connection, and with it its watches.
+/// The time after which an unanswered ping closes the connection, and with it its watches.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// All requests that wait for a connection share the one attempt to open it, and its outcome.
+/// A shared attempt to open a connection. All requests that wait for it get the same outcome.
 type Connection = Shared<BoxFuture<'static, Result<SendRequest<Body>, Arc<io::Error>>>>;
 
 pub(super) struct Pool {
     open: Box<dyn Fn() -> Connection + Send + Sync>,
-    /// Each open request holds a reference to its connection, until the body of its response is dropped.
+    /// The pool's connections. Each open request holds a reference to its connection until its response body is dropped.
     connections: Mutex<Vec<Arc<Connection>>>,
 }
 
@@ -86,7 +87,7 @@ impl Pool {
         }
     }
 
-    /// The oldest connection that has room, so that the newer ones become idle and are closed.
+    /// Returns the oldest connection that has a free stream, so that newer ones become idle and are closed.
     fn acquire(&self) -> Arc<Connection> {
         let streams = |connection: &Arc<Connection>| Arc::strong_count(connection) - 1;
         let mut connections = self.connections.lock();
@@ -147,8 +148,8 @@ mod tests {
 
     use super::*;
 
-    /// A pool whose server allows 100 streams and never ends a response, and the number of attempts to connect. The first `refused`
-    /// of them fail. The path `/401` gets that status.
+    /// Creates a pool whose fake server allows 100 streams and never ends a response, and returns it with a counter of connection attempts.
+    /// The first `refused` attempts fail. The path `/401` gets that status.
     fn pool(refused: usize) -> (Pool, Arc<AtomicUsize>) {
         let attempts = Arc::new(AtomicUsize::new(0));
         let counted = attempts.clone();
@@ -204,7 +205,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn requests_share_an_attempt_to_connect_and_the_next_one_tries_again() {
+    async fn requests_share_one_connection_attempt_and_a_later_request_retries() {
         let (pool, attempts) = pool(1);
         let error = watches(&pool, 50).await.err().unwrap();
         assert_eq!(error.to_string(), "refused");

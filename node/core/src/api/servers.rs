@@ -43,7 +43,7 @@ impl Server {
     }
 }
 
-/// The servers known now. Shared, so that the list can follow the cluster's.
+/// The currently known API servers. The list is shared, so that it can follow changes in the cluster.
 #[derive(Clone)]
 pub struct Servers {
     configured: Arc<Vec<Server>>,
@@ -86,8 +86,8 @@ impl Servers {
         })
     }
 
-    /// Takes over the servers that the cluster names; those that were configured stay as the last resort. Whether they are
-    /// others than before.
+    /// Replaces the list with the servers that the cluster names, followed by the configured ones as a last resort. Returns whether the
+    /// list changed.
     pub fn learn(&self, found: Vec<(std::net::IpAddr, u16)>) -> bool {
         let server = |(ip, port): (std::net::IpAddr, u16)| Server {
             host: ip.to_string(),
@@ -115,18 +115,19 @@ impl Servers {
         self.changes.subscribe()
     }
 
-    /// Their URLs.
+    /// Returns the URLs of the known API servers.
     pub fn urls(&self) -> Vec<String> {
         self.list.read().iter().map(Server::url).collect()
     }
 
-    /// The one that is in use, or is tried first.
+    /// Returns the URL of the server that is in use, or that is tried first.
     pub fn current_url(&self) -> String {
         let list = self.list.read();
         list[self.current.load(Ordering::Relaxed) % list.len()].url()
     }
 
-    /// Closes the connections to other servers: heartbeats tell whether a server works only if watches go to the same one.
+    /// Records a new connection to `server`, and closes the connections to other servers. Heartbeats show whether a server works only if
+    /// the watches go to the same one.
     pub(super) fn connected(&self, server: Server, socket: &Arc<TcpStream>) {
         let mut open = self.open.lock();
         if let Some(index) = self.list.read().iter().position(|known| *known == server) {
@@ -140,12 +141,12 @@ impl Servers {
         open.sockets.push(Arc::downgrade(socket));
     }
 
-    /// Closes all connections. The next ones show the certificate that is on the disk now.
+    /// Closes all connections. New ones present the client certificate that is then on disk.
     pub fn reconnect(&self) {
         self.open.lock().close();
     }
 
-    /// Leaves a server that keeps failing so, if another connection may fare better.
+    /// Switches to the next server after repeated failures, if a new connection could help with this error.
     pub fn fail_over(&self, error: &kube::Error) {
         let helps = match super::code(error) {
             Some(401) => true,
@@ -158,7 +159,7 @@ impl Servers {
         }
     }
 
-    /// The servers, the one that responded last first.
+    /// Returns the servers in the order in which to try them, beginning with the one that responded last.
     pub(super) fn in_failover_order(&self) -> Vec<Server> {
         let list = self.list.read();
         let start = self.current.load(Ordering::Relaxed) % list.len();
@@ -173,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn server_addresses() {
+    fn server_urls_are_parsed_and_must_be_https() {
         let server = Server::parse("https://[::1]:6443").expect("valid");
         assert_eq!(
             server,
@@ -190,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn the_server_that_answered_last_is_first() {
+    fn server_that_answered_last_is_tried_first() {
         let servers = Servers::parse(&["https://a:1".into(), "https://b:2".into()]).expect("valid");
         servers.current.store(1, Ordering::Relaxed);
         let hosts: Vec<String> = servers
@@ -202,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn learned_servers_come_first_and_the_present_one_stays() {
+    fn learning_servers_keeps_the_current_one_and_the_configured_ones() {
         let servers = Servers::parse(&["https://10.0.0.2:6443".into()]).expect("valid");
         servers.learn(vec![
             ([10, 0, 0, 1].into(), 6443),
@@ -224,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failing_server_is_left_with_its_connection() {
+    fn failover_leaves_a_failing_server_and_closes_its_connection() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let socket = Arc::new(TcpStream::connect(listener.local_addr().unwrap()).unwrap());
         let servers = Servers::parse(&["https://a:1".into(), "https://b:2".into()]).expect("valid");

@@ -8,9 +8,9 @@ use k8s_openapi::jiff::SignedDuration;
 pub const KUBELET_VERSION: &str = concat!("v1.36.0+xebec.", env!("CARGO_PKG_VERSION"));
 /// How often the node status is computed, as the kubelet's `nodeStatusUpdateFrequency`.
 pub const STATUS_UPDATE_PERIOD: Duration = Duration::from_secs(10);
-/// A status that does not change is still written this often, as the kubelet's `nodeStatusReportFrequency`.
+/// The interval at which an unchanged node status is still written, as the kubelet's `nodeStatusReportFrequency`.
 pub const REPORT_PERIOD: SignedDuration = SignedDuration::from_mins(5);
-/// How long a renewal holds, in seconds, as the kubelet's.
+/// How long the node's Lease is valid after a renewal, in seconds. The kubelet has the same value.
 pub const LEASE_DURATION_SECONDS: i32 = 40;
-/// Below the agent's directory, as in k3s.
+/// The default folder of static pod manifests, below the agent's directory, as in k3s.
 pub const STATIC_POD_FOLDER: &str = "pod-manifests";

@@ -11,23 +11,23 @@ use component_helpers::Quantity;
 use super::NodeTaint;
 use crate::thresholds::{MinimumReclaim, Thresholds};
 
-/// Quantities by resource: `cpu`, `memory`, `ephemeral-storage`, `pid`.
+/// Reserved quantities by resource name: `cpu`, `memory`, `ephemeral-storage`, `pid`.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Reserved(pub BTreeMap<String, Quantity>);
 
 impl Reserved {
-    /// In bytes or processes. None if the resource is not named.
+    /// Returns the reserved amount of `resource` in bytes or processes, or `None` if the resource is not listed.
     pub fn value(&self, resource: &str) -> Option<u64> {
         u64::try_from(self.0.get(resource)?.value()).ok()
     }
 
-    /// In thousandths of a CPU.
+    /// Returns the reserved CPU in millicores.
     pub fn cpu_millis(&self) -> Option<u64> {
         u64::try_from(self.0.get("cpu")?.milli_value()).ok()
     }
 }
 
-/// Who makes cgroups.
+/// The driver that creates and manages cgroups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CgroupDriver {
     Cgroupfs,
@@ -42,7 +42,7 @@ pub enum CpuManagerPolicy {
     Static,
 }
 
-/// Options of the static policy.
+/// Options of the CPU manager's static policy.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CpuManagerPolicyOptions {
     /// Containers get whole cores, with all their threads.
@@ -51,14 +51,14 @@ pub struct CpuManagerPolicyOptions {
     pub strict_cpu_reservation: bool,
 }
 
-/// The time that pods get at a shutdown, from this priority up to the next one that is listed.
+/// The shutdown grace period of pods whose priority is between this entry's and the next listed priority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PriorityGracePeriod {
     pub priority: i32,
     pub period: Duration,
 }
 
-/// What the kubelet's flags and its configuration file set.
+/// The settings from the kubelet's flags and its configuration file.
 #[derive(Debug, Clone)]
 pub struct KubeletConfig {
     pub node_labels: BTreeMap<String, String>,
@@ -68,57 +68,59 @@ pub struct KubeletConfig {
     pub external_cloud_provider: bool,
     pub max_pods: u32,
     pub seccomp_default: bool,
-    /// In bytes.
+    /// The size in bytes at which a container's log file is rotated.
     pub container_log_max_size: u64,
-    /// The present one included.
+    /// The maximum number of log files per container, including the current file.
     pub container_log_max_files: usize,
     pub container_log_monitor_interval: Duration,
     pub serialize_image_pulls: bool,
-    /// Zero: no limit, unless pulls are serialized.
+    /// The maximum number of concurrent image pulls. Zero means no limit, unless pulls are serialized.
     pub max_parallel_image_pulls: u16,
-    /// Zero: no limit.
+    /// The maximum number of image pulls per second. Zero means no limit.
     pub registry_pull_qps: u32,
     pub registry_burst: u32,
-    /// False for the `imagePullCredentialsVerificationPolicy` `NeverVerify`.
+    /// Whether a pod's credentials are verified for an image that is already pulled. False if `imagePullCredentialsVerificationPolicy` is
+    /// `NeverVerify`.
     pub verify_image_pull_credentials: bool,
-    /// 100 turns the collection by usage off.
+    /// The disk usage in percent at which image garbage collection starts. 100 disables collection by disk usage.
     pub image_gc_high_threshold_percent: u8,
     pub image_gc_low_threshold_percent: u8,
     pub image_minimum_gc_age: Duration,
-    /// Zero: no limit.
+    /// How long an image may stay unused before it is garbage collected. Zero means no limit.
     pub image_maximum_gc_age: Duration,
     pub eviction_hard: Thresholds,
     pub eviction_soft: Thresholds,
-    /// By signal.
+    /// The grace period of each soft eviction threshold, keyed by signal name.
     pub eviction_soft_grace_period: BTreeMap<String, Duration>,
     pub eviction_minimum_reclaim: MinimumReclaim,
-    /// None: pods get their own grace period.
+    /// The maximum grace period of pods in a soft eviction. With `None`, pods get their own grace period.
     pub eviction_max_pod_grace_period: Option<Duration>,
     pub eviction_pressure_transition_period: Duration,
     /// Whether pods' limits of ephemeral storage are enforced.
     pub local_storage_capacity_isolation: bool,
     pub system_reserved: Reserved,
     pub kube_reserved: Reserved,
-    /// `pods` or nothing.
+    /// The levels at which node allocatable is enforced: `pods`, or an empty list.
     pub enforce_node_allocatable: Vec<String>,
-    /// None: half of what all pods have. 0 or less: no limit.
+    /// The maximum number of processes in a pod. `None` means half of what all pods together may have; 0 or less means no limit.
     pub pod_pids_limit: Option<i64>,
     /// Whether CPU limits are enforced.
     pub cpu_cfs_quota: bool,
     /// Whether `memorySwap.swapBehavior` is `LimitedSwap`.
     pub limited_swap: bool,
-    /// None: what suits the machine and the runtime.
+    /// The cgroup driver. With `None`, a driver is chosen that suits the machine and the container runtime.
     pub cgroup_driver: Option<CgroupDriver>,
     pub cpu_manager_policy: CpuManagerPolicy,
     pub cpu_manager_policy_options: CpuManagerPolicyOptions,
     pub cpu_manager_reconcile_period: Duration,
-    /// CPU numbers, ascending.
+    /// The numbers of the CPUs that are reserved for the system, in ascending order.
     pub reserved_system_cpus: Vec<u32>,
     pub shutdown_grace_period: Duration,
     pub shutdown_grace_period_critical_pods: Duration,
-    /// If it is not empty, it replaces the two above.
+    /// Shutdown grace periods by pod priority. If not empty, this replaces `shutdown_grace_period` and
+    /// `shutdown_grace_period_critical_pods`.
     pub shutdown_grace_period_by_pod_priority: Vec<PriorityGracePeriod>,
-    /// None: the default folder. An empty path: no static pods.
+    /// The path of the static pod manifests. `None` means the default folder, and an empty path disables static pods.
     pub static_pod_path: Option<PathBuf>,
     pub enable_system_log_handler: bool,
 }
@@ -174,7 +176,7 @@ impl Default for KubeletConfig {
 /// Settings of the container runtime and of pulls, named as k3s' flags. Paths are absolute; None is the default.
 #[derive(Debug, Clone, Default)]
 pub struct RuntimeConfig {
-    /// `registries.yaml`.
+    /// The path of `registries.yaml`.
     pub private_registry: Option<PathBuf>,
     pub snapshotter: Option<String>,
     pub selinux: Option<bool>,

@@ -10,7 +10,7 @@ use tower::Service;
 /// Called after each call with the request, and the head of the response, if there was one.
 type OnResponse = fn(&Method, &Uri, Option<(StatusCode, &HeaderMap)>, Duration);
 
-/// Wraps a client.
+/// A wrapper around a client that records the duration and result of each call.
 #[derive(Debug, Clone)]
 pub struct Timed<S> {
     client: S,
@@ -18,7 +18,7 @@ pub struct Timed<S> {
 }
 
 impl<S> Timed<S> {
-    /// A client of the container runtime.
+    /// Wraps a client of the container runtime.
     pub fn runtime(client: S) -> Timed<S> {
         Timed {
             client,
@@ -26,7 +26,7 @@ impl<S> Timed<S> {
         }
     }
 
-    /// A client of the API server.
+    /// Wraps a client of the API server.
     pub fn api(client: S) -> Timed<S> {
         Timed {
             client,
@@ -53,7 +53,7 @@ fn runtime(_: &Method, uri: &Uri, head: Option<(StatusCode, &HeaderMap)>, took: 
     super::runtime_called(operation, failed, took);
 }
 
-/// Calls of CRI, by the names that the kubelet counts them under. Streams are no calls.
+/// The CRI calls, each with the operation name under which the kubelet counts it. Streams are not counted as calls.
 const OPERATIONS: [(&str, &str); 25] = [
     ("Version", "version"),
     ("Status", "status"),

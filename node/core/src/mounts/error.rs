@@ -42,14 +42,14 @@ pub enum MountError {
     Detach { device: PathBuf, source: Cause },
 }
 
-/// For the drivers inside the agent.
+/// Converts a mount error to a gRPC status, for the volume drivers inside the agent.
 impl From<MountError> for Status {
     fn from(error: MountError) -> Status {
         Status::internal(error.to_string())
     }
 }
 
-/// For commands, which print an error's sources too: the text already has its cause.
+/// Converts a mount error for commands, which also print an error's sources. The message already includes the cause.
 impl From<MountError> for io::Error {
     fn from(error: MountError) -> io::Error {
         io::Error::other(error.to_string())

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Pod;
 use crate::spec;
 use crate::spec::claim_name;
 
-/// Names in the pod's own namespace.
+/// The names of the objects that a pod refers to, all in the pod's own namespace.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct References {
     pub config_maps: BTreeSet<String>,
@@ -17,7 +17,7 @@ pub struct References {
     pub claims: BTreeSet<String>,
 }
 
-/// All that the pod refers to.
+/// Returns the names of all ConfigMaps, Secrets and claims that the pod refers to.
 pub fn references(pod: &Pod) -> References {
     let mut found = References::default();
     for container in spec::every_container(pod) {

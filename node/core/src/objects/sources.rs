@@ -11,7 +11,7 @@ use super::references::{References, references};
 use super::{CacheError, Objects};
 use crate::spec;
 
-/// How long a static pod waits for the list of Services. It starts without a master too.
+/// How long a static pod waits for the list of Services. After that it starts even without a master.
 const STATIC_POD_WAIT: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// The objects that a pod's spec refers to, by name, as far as they exist.

@@ -9,15 +9,15 @@ use super::request;
 use super::sums::{requested_as_a_whole, requested_by_containers};
 use crate::spec;
 
-/// The score of what is killed last.
+/// The OOM score adjustment of the containers that the kernel should kill last.
 const LAST: i64 = -997;
 
-/// The class that the API shows and that decides the pod's cgroup parent.
+/// Returns the pod's QoS class, which the API shows and which decides the pod's cgroup parent.
 pub fn qos_class(pod: &Pod) -> QosClass {
     pod_qos(&TypedPod::defaulted(pod))
 }
 
-/// How readily the kernel kills the container when memory runs out.
+/// Returns the container's OOM score adjustment, which sets how readily the kernel kills it when memory runs out.
 pub fn oom_score_adj(pod: &Pod, container: &Container, node_memory_bytes: i64) -> i64 {
     let class = pod
         .spec
@@ -43,7 +43,7 @@ pub fn oom_score_adj(pod: &Pod, container: &Container, node_memory_bytes: i64) -
     }
 }
 
-/// Each container's part of the memory that the pod asks for beyond them.
+/// Returns each container's equal share of the pod-level memory request that exceeds the containers' own requests.
 fn unclaimed(pod: &Pod) -> i64 {
     let count = i64::try_from(spec::all_containers(pod).count()).unwrap_or(i64::MAX);
     match requested_as_a_whole(pod, "memory") {
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn qos_classes() {
+    fn qos_class_follows_from_requests_and_limits() {
         let check = |resources: Value, expect| {
             let container = json!({"containers": [{"name": "a", "resources": resources}]});
             assert_eq!(qos_class(&pod(container)), expect, "{resources}");
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn whom_the_kernel_kills_first() {
+    fn oom_score_adjustment_depends_on_memory_request_and_priority() {
         let check = |spec: Value, expect: &[i64]| {
             let pod = pod(spec);
             let scores = spec::all_containers(&pod).map(|c| oom_score_adj(&pod, c, 1000));

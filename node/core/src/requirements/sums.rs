@@ -1,4 +1,4 @@
-//! What a pod as a whole asks for and may use: amounts of its own (KEP-2837), else those of its containers together. Pure.
+//! The requests and limits of a whole pod: its pod-level resources (KEP-2837), or else the total of its containers. Pure.
 
 use component_helpers::resource::{
     Field, Options, PodView, ResourceList, aggregate_containers, is_pod_level, pod_total,
@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use super::limit;
 use crate::spec;
 
-/// Thousandths of CPU, else whole units.
+/// Converts a quantity to millicores for CPU, and to whole units for other resources.
 pub fn amount(name: &str, quantity: &Quantity) -> i64 {
     if name == "cpu" {
         milli(quantity)
@@ -20,7 +20,7 @@ pub fn amount(name: &str, quantity: &Quantity) -> i64 {
     }
 }
 
-/// [`amount`] of a resource in a list.
+/// Returns the [`amount`] of the resource `name` in a resource list.
 fn amount_in(list: &ResourceList, name: &str) -> Option<i64> {
     let quantity = list.get(name)?;
     Some(if name == "cpu" {
@@ -36,7 +36,7 @@ fn pod_level(pod: &Pod, field: Field, name: &str) -> Option<i64> {
     amount_in(&list, name).filter(|_| is_pod_level(name))
 }
 
-/// What the containers request together.
+/// Returns the total of the containers' requests for the resource `name`.
 pub(super) fn requested_by_containers(pod: &Pod, name: &str) -> i64 {
     let sum = aggregate_containers(
         &TypedPod::defaulted(pod),
@@ -56,7 +56,7 @@ pub fn limit_as_a_whole(pod: &Pod, name: &str) -> i64 {
     pod_level(pod, Field::Limits, name).unwrap_or(0)
 }
 
-/// What the node must have for the pod.
+/// Returns the pod's effective request for the resource `name`, which the node must have available.
 pub fn requested(pod: &Pod, name: &str) -> i64 {
     let total = pod_total(
         &TypedPod::defaulted(pod),
@@ -66,7 +66,8 @@ pub fn requested(pod: &Pod, name: &str) -> i64 {
     amount_in(&total, name).unwrap_or(0)
 }
 
-/// Whether every container has a limit. An init container needs none after a sidecar that has one, as in the kubelet.
+/// Returns whether every container has a limit for the resource `name`. As in the kubelet, an init container needs no limit if it follows a
+/// sidecar that has one.
 fn all_containers_limited(pod: &Pod, name: &str) -> bool {
     let has_limit = |c: &Container| limit(c, name).is_some_and(|q| amount(name, &q) > 0);
     let init = spec::init_containers(pod).iter();
@@ -74,7 +75,7 @@ fn all_containers_limited(pod: &Pod, name: &str) -> bool {
     spec::containers(pod).iter().chain(init).all(has_limit)
 }
 
-/// What the pod may use; 0 if there is no limit for all of it.
+/// Returns the pod's effective limit for the resource `name`, or 0 if the pod as a whole is unlimited.
 fn limited(pod: &Pod, name: &str) -> i64 {
     if limit_as_a_whole(pod, name) == 0 && !all_containers_limited(pod, name) {
         return 0;
@@ -83,7 +84,7 @@ fn limited(pod: &Pod, name: &str) -> i64 {
     amount_in(&total, name).unwrap_or(0)
 }
 
-/// What a whole pod asks for and may use, as its cgroup has it: millicores and bytes. A limit is 0 where there is none.
+/// The requests and limits of a pod's cgroup, in millicores and bytes. A limit of 0 means unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PodResources {
     pub cpu_request: i64,
@@ -92,7 +93,8 @@ pub struct PodResources {
 }
 
 impl PodResources {
-    /// What is enough for both: limits are widened first and narrowed last, so that no container has more than its pod.
+    /// Returns the larger of each request and limit. A pod's limits are raised first and lowered last, so that no container has more than
+    /// its pod.
     pub fn widest(self, other: PodResources) -> PodResources {
         let limit = |a: i64, b: i64| if a == 0 || b == 0 { 0 } else { a.max(b) };
         PodResources {
@@ -103,7 +105,7 @@ impl PodResources {
     }
 }
 
-/// What a whole pod may use, as its cgroup has it.
+/// Returns the requests and limits of the pod's cgroup.
 pub fn pod_resources(pod: &Pod) -> PodResources {
     PodResources {
         cpu_request: requested(pod, "cpu"),
@@ -112,7 +114,7 @@ pub fn pod_resources(pod: &Pod) -> PodResources {
     }
 }
 
-/// Millicores and bytes that are asked for.
+/// A request of CPU in millicores and memory in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Amount {
     pub cpu: i64,
@@ -120,13 +122,13 @@ pub struct Amount {
 }
 
 impl Amount {
-    /// Whether there is more of one or the other.
+    /// Returns whether this amount has more CPU or more memory than `other`.
     pub fn exceeds(self, other: Amount) -> bool {
         self.cpu > other.cpu || self.memory > other.memory
     }
 }
 
-/// What a whole pod asks for.
+/// Returns the CPU and memory requests of the whole pod.
 pub fn pod_requests(pod: &Pod) -> Amount {
     Amount {
         cpu: requested(pod, "cpu"),
@@ -140,7 +142,7 @@ mod tests {
 
     use super::*;
 
-    /// CPU asked for and allowed, memory allowed.
+    /// Asserts that the pod's CPU request, CPU limit and memory limit equal `expect`.
     fn check(spec: Value, expect: [i64; 3]) {
         let pod: Pod = serde_json::from_value(json!({ "spec": spec })).expect("a pod");
         let sum = pod_resources(&pod);
@@ -149,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_has_its_own_amounts_or_those_of_its_containers() {
+    fn pod_resources_are_pod_level_or_the_total_of_its_containers() {
         let limits = |cpu: &str, memory: &str| json!({"limits": {"cpu": cpu, "memory": memory}});
         let a = json!({"name": "a", "resources": limits("1", "1Ki")});
         let b = json!({"name": "b", "resources": {"requests": {"cpu": "500m"}}});

@@ -19,7 +19,7 @@ fn memory_request(container: &Container) -> i64 {
 }
 
 impl Swap {
-    /// In bytes: the same share of the swap as the container requests of the memory.
+    /// Returns the container's swap limit in bytes: the same share of the swap as the container requests of the memory.
     pub fn limit(self, pod: &Pod, container: &Container) -> u64 {
         let requested = memory_request(container);
         let is_fixed =
@@ -37,7 +37,7 @@ impl Swap {
         u64::try_from(share).unwrap_or(0)
     }
 
-    /// The memory request of a container with swap changes only with a restart.
+    /// Returns a rejection message if the resize changes the memory request of a container with swap without restarting it.
     pub fn forbids_resize(self, allocated: &Pod, desired: &Pod) -> Option<String> {
         let mut pairs = spec::all_containers(allocated).zip(spec::all_containers(desired));
         let is_forbidden = pairs.any(|(old, new)| {
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn only_burstable_containers_get_a_share() {
+    fn only_burstable_containers_get_swap() {
         for (pod, expected) in [
             (pod("100", "200", 0), 50),
             (pod("100", "0", 0), 50),
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_resize_cannot_change_the_share() {
+    fn in_place_resize_cannot_change_the_swap_limit() {
         let (old, new) = (pod("100", "200", 0), pod("150", "200", 0));
         assert!(SWAP.forbids_resize(&old, &new).is_some());
         assert!(SWAP.forbids_resize(&old, &pod("100", "300", 0)).is_none());

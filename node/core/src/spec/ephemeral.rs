@@ -1,4 +1,4 @@
-//! A pod's ephemeral containers in the terms of all others. Pure.
+//! Converts a pod's ephemeral containers to regular `Container` values. Pure.
 
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod};
 
@@ -9,25 +9,26 @@ fn ephemeral_containers(pod: &Pod) -> &[EphemeralContainer] {
         .unwrap_or_default()
 }
 
-/// The pod's ephemeral containers in the terms of all others.
+/// Returns the pod's ephemeral containers as regular `Container` values.
 pub fn containers(pod: &Pod) -> Vec<Container> {
     ephemeral_containers(pod).iter().map(as_container).collect()
 }
 
-/// The ephemeral container of that name in the terms of all others.
+/// Returns the ephemeral container with this name as a regular `Container`.
 pub(super) fn container(pod: &Pod, name: &str) -> Option<Container> {
     let found = ephemeral_containers(pod).iter().find(|c| c.name == name);
     found.map(as_container)
 }
 
-/// Whose processes an ephemeral container shall see.
+/// Returns the name of the target container, whose processes the ephemeral container `name` can see.
 pub fn target<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
     let found = ephemeral_containers(pod).iter().find(|c| c.name == name)?;
     let target = found.target_container_name.as_deref();
     target.filter(|t| !t.is_empty())
 }
 
-/// Every field but the target; those that the API refuses here (ports, probes, hooks, resources) are none.
+/// Converts an ephemeral container, copying every field but the target. Fields that the API rejects on ephemeral containers (ports, probes,
+/// hooks, resources) are unset.
 fn as_container(container_spec: &EphemeralContainer) -> Container {
     let own = container_spec.clone();
     Container {
@@ -56,9 +57,9 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// A field that a later API adds to ephemeral containers must not be forgotten.
+    /// Ensures that a field which a later API version adds to ephemeral containers is not forgotten in the conversion.
     #[test]
-    fn nothing_is_lost_on_the_way() {
+    fn ephemeral_container_conversion_keeps_every_field() {
         let container_spec = json!({"name": "e", "args": ["a"], "command": ["c"], "image": "i", "imagePullPolicy": "Never",
             "env": [{"name": "A", "value": "1"}], "envFrom": [{"prefix": "p"}], "securityContext": {"privileged": true},
             "stdin": true, "stdinOnce": true, "terminationMessagePath": "/m", "terminationMessagePolicy": "File", "tty": true,

@@ -16,7 +16,8 @@ const MASTER_NAME: &str = "kubernetes.default.svc";
 #[error("this server is no master: its certificate lacks the name {MASTER_NAME}")]
 struct NotAMaster;
 
-/// The handshake still announces the host that was dialled, because a load balancer may route by it.
+/// Verifies that a server's certificate is a master's. The handshake still sends the dialled host name, because a load balancer may route
+/// by it.
 #[derive(Debug)]
 pub(super) struct MasterVerifier(pub CaVerifier);
 

@@ -11,23 +11,24 @@ use crate::services::{Endpoint, ServiceInfo, ServiceState};
 // The parts of a penalty. Nodes of all versions compare the sums, so the numbers must stay.
 const MOST_ENDPOINTS_UNREACHABLE: u8 = 2;
 const ALL_ENDPOINTS_UNREACHABLE: u8 = 4;
-/// The node hears of no changes, so its endpoints may be gone.
+/// The penalty of a node that reaches no master. It receives no updates, so its endpoints may be gone.
 pub(super) const WITHOUT_MASTERS: u8 = 16;
 pub(super) const NOT_FORWARDING: u8 = 32;
 
 /// How well this node would serve an address.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Fitness {
-    /// 0 if nothing is wrong.
+    /// The penalty for the node's problems in serving the address; 0 if there are none.
     pub(super) penalty: u8,
-    /// Its only endpoints are terminating. It keeps the address for their connections, but takes it from nobody.
+    /// Whether all of the node's endpoints are terminating. The node then keeps the address for their connections, but does not take it
+    /// from another node.
     pub(super) is_draining: bool,
 }
 
-/// Each address with one of its Services.
+/// The addresses that this node may hold, each with one of its Services and the node's fitness for it.
 pub(super) type Candidates = BTreeMap<IpAddr, (Arc<ServiceInfo>, Fitness)>;
 
-/// What this node knows of itself.
+/// The state of this node that decides its fitness for pool addresses.
 pub(super) struct OwnState<'a> {
     pub(super) name: &'a str,
     pub(super) problems: &'a [Problem],
@@ -36,7 +37,7 @@ pub(super) struct OwnState<'a> {
     pub(super) silent_nodes: &'a BTreeSet<String>,
 }
 
-/// Whichever node may hold them.
+/// Returns the pool addresses of all Services, regardless of which node may hold them.
 pub(super) fn pool_addresses(state: &ServiceState) -> BTreeSet<IpAddr> {
     let services = state.services().filter(|service| service.pool_address);
     services
@@ -44,7 +45,7 @@ pub(super) fn pool_addresses(state: &ServiceState) -> BTreeSet<IpAddr> {
         .collect()
 }
 
-/// The node must be able to serve every Service that shares an address.
+/// Returns the pool addresses that this node may hold. It must be able to serve every Service that shares an address.
 pub(super) fn candidates(state: &ServiceState, own: &OwnState<'_>) -> Candidates {
     let (mut all, mut barred) = (Candidates::new(), BTreeSet::new());
     for service in state.services().filter(|service| service.pool_address) {
@@ -66,7 +67,8 @@ pub(super) fn candidates(state: &ServiceState, own: &OwnState<'_>) -> Candidates
 }
 
 impl OwnState<'_> {
-    /// With `externalTrafficPolicy: Local` the node needs an endpoint that still serves (KEP-1669).
+    /// Returns how well this node would serve a Service, or `None` if it cannot. With `externalTrafficPolicy: Local` the node needs an
+    /// endpoint that is still serving (KEP-1669).
     fn fitness(&self, service: &ServiceInfo, mut endpoints: Vec<&Endpoint>) -> Option<Fitness> {
         let fails = |checks: &[&str]| {
             self.problems

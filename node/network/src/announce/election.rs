@@ -1,8 +1,8 @@
-//! Which node holds which address of a link: like VRRP, with one advertisement for all addresses of a node. Pure.
+//! The election of the node that holds each address of a link: like VRRP, with one advertisement for all addresses of a node. Pure.
 //!
-//! Only holders speak. A candidate takes an address that nobody has claimed for a timeout plus a delay that is the shorter the higher
-//! its priority for that address is. It first probes whether another host has the address (RFC 5227). Of two holders the one
-//! with the higher penalty yields, or else that with the lower priority. Only a lasting difference of penalties moves a held address.
+//! Only holders send advertisements. A candidate takes an address that nobody has claimed for a timeout plus a delay; a higher priority for
+//! that address gives a shorter delay. It first probes whether another host has the address (RFC 5227). Of two holders, the one with the
+//! higher penalty yields, or else the one with the lower priority. Only a lasting difference in penalties moves a held address.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,14 +15,15 @@ use super::candidates::{Fitness, NOT_FORWARDING, WITHOUT_MASTERS};
 use super::packets::{Claim, as_ipv6};
 
 const ADVERTISEMENT_INTERVAL: Duration = Duration::from_millis(300);
-/// Three advertisements are missing.
+/// The time after which a silent holder counts as gone: three missed advertisements.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// The delay of the lowest priority.
+/// The delay before the candidate with the lowest priority takes a free address.
 const MAX_DELAY: Duration = Duration::from_millis(300);
 
 /// How long the reply to a probe is awaited after a holder has fallen silent. No other host can have had the address until then.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
-/// `PROBE_NUM`, `PROBE_MIN` and `ANNOUNCE_WAIT` of RFC 5227, for any other address: a sleeping host responds late.
+/// The number of probes for an address that had no recent holder. This and the next two constants are `PROBE_NUM`, `PROBE_MIN` and
+/// `ANNOUNCE_WAIT` of RFC 5227, since a sleeping host responds late.
 const PROBE_NUM: u32 = 3;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const ANNOUNCE_WAIT: Duration = Duration::from_secs(2);
@@ -30,8 +31,8 @@ const ANNOUNCE_WAIT: Duration = Duration::from_secs(2);
 const CONFLICT_RETRY: Duration = Duration::from_secs(2);
 /// A holder defends its address once in this time, and gives it up at a second conflict (RFC 5227, 2.4 b).
 const DEFEND_INTERVAL: Duration = Duration::from_secs(12);
-/// How long a holder must have served worse before this node takes its address. Nodes notice within this time of each other that all
-/// masters are gone, or back; and the holder's connections can end.
+/// How long a holder must have had a worse penalty before this node takes its address. Within this time all nodes notice that the masters
+/// are gone or back, and the holder's connections can end.
 const PREEMPT_DELAY: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone, Copy)]
@@ -73,7 +74,8 @@ struct Candidacy {
 }
 
 impl Candidacy {
-    /// Takes the address some time after `free_at`, unless another node does. Those that serve it well come first.
+    /// Schedules taking the address after `free_at` plus a delay, unless another node takes it first. Nodes that serve the address well
+    /// have shorter delays.
     fn wait(&mut self, free_at: Instant, better_since: Option<Instant>) {
         let rank = 1.0 - self.priority as f64 / u64::MAX as f64;
         let rank = rank + f64::from(self.fitness != Fitness::default());
@@ -83,7 +85,7 @@ impl Candidacy {
         };
     }
 
-    /// A node without masters takes no address that has a holder.
+    /// Returns whether this node may take the address from a holder with `penalty`. A node that reaches no master never preempts.
     fn may_preempt(&self, penalty: u8) -> bool {
         self.fitness.penalty < penalty.min(WITHOUT_MASTERS) && !self.fitness.is_draining
     }
@@ -93,11 +95,11 @@ impl Candidacy {
     }
 }
 
-/// What a step has decided.
+/// The packets that an election step has decided to send.
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
     pub(super) claims: Vec<Claim>,
-    /// By ARP or NDP.
+    /// The addresses to announce by ARP or NDP.
     pub(super) announce: Vec<IpAddr>,
     pub(super) probe: Vec<IpAddr>,
 }
@@ -123,7 +125,7 @@ impl Election {
         }
     }
 
-    /// Sets the addresses that this node may hold. `had_holder` says whether a node has advertised one lately.
+    /// Sets the addresses that this node may hold. `had_holder` returns whether any node has recently advertised an address.
     pub(super) fn set_candidates(
         &mut self,
         wanted: &BTreeMap<IpAddr, Fitness>,
@@ -149,7 +151,7 @@ impl Election {
         }
     }
 
-    /// Takes in another node's advertisement.
+    /// Processes another node's advertisement.
     pub(super) fn receive(&mut self, sender: u64, claims: &[Claim], now: Instant) {
         let was_frozen = self.is_stale(now);
         for Claim { address, penalty } in claims.iter().copied() {
@@ -180,14 +182,14 @@ impl Election {
         }
     }
 
-    /// Goes on with an address that this node has held through a restart of its agent.
+    /// Resumes holding an address that this node has kept through a restart of its agent.
     pub(super) fn resume(&mut self, address: IpAddr, now: Instant) {
         if let Some(own) = self.addresses.get_mut(&address) {
             (own.state, own.had_holder, self.advertise_at) = (State::holder(now), true, now);
         }
     }
 
-    /// The last holder responds for the address, although its advertisements are lost or its agent restarts.
+    /// Records that the last holder still responds for the address, although its advertisements are lost or its agent is restarting.
     pub(super) fn holder_responded(&mut self, address: IpAddr, now: Instant) {
         if let Some(own) = self.addresses.get_mut(&address)
             && matches!(own.state, State::Probing { .. })
@@ -198,7 +200,7 @@ impl Election {
         }
     }
 
-    /// A host that takes no part in the election says that it has the address. Says whether that concerns this node.
+    /// Records that a host outside the election claims the address. Returns whether the conflict concerns this node.
     pub(super) fn conflict(&mut self, address: IpAddr, now: Instant) -> bool {
         let Some(own) = self.addresses.get_mut(&address) else {
             return false;
@@ -218,7 +220,7 @@ impl Election {
         true
     }
 
-    /// Does what is due. All advertisements that have come must have been received.
+    /// Runs the election's due timers and returns the packets to send. All pending advertisements must have been received first.
     pub(super) fn step(&mut self, now: Instant) -> Outgoing {
         let was_frozen = self.is_stale(now);
         self.last_step = now;
@@ -304,7 +306,7 @@ impl Election {
             .filter_map(|(address, own)| own.is_held().then_some(*address))
     }
 
-    /// Those that its rules serve, with or without an agent.
+    /// Returns the held addresses that this node's proxy rules forward, with or without a running agent.
     pub(super) fn forwarded(&self) -> impl Iterator<Item = IpAddr> {
         let is_forwarded =
             |address: &IpAddr| self.addresses[address].fitness.penalty < NOT_FORWARDING;
@@ -316,13 +318,14 @@ impl Election {
         self.addresses.get(&address).is_some_and(Candidacy::is_held)
     }
 
-    /// The process did not run for so long that others may have taken over.
+    /// Returns whether this process has not run for so long that other nodes may have taken over its addresses.
     fn is_stale(&self, now: Instant) -> bool {
         now - self.last_step >= TIMEOUT
     }
 }
 
-/// Spreads the addresses over the nodes, and differs for any two nodes. Every version must compute the same.
+/// Returns a node's election priority for an address. It spreads the addresses over the nodes, and differs for any two nodes. Every version
+/// must compute the same value.
 fn priority(node: u64, address: IpAddr) -> u64 {
     let bits = as_ipv6(address).to_bits();
     // The finalizer of SplitMix64.

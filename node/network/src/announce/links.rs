@@ -23,7 +23,7 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// Fails unless packets can leave by it.
+    /// Returns an error unless the interface can send packets.
     pub(super) fn check(&self) -> Result<(), NetworkError> {
         if !self.flags.contains(InterfaceFlags::IFF_UP) {
             return Err(NetworkError::LinkDown(self.name.clone()));
@@ -35,7 +35,7 @@ impl Link {
         }
     }
 
-    /// The subnet that has `address` beside an address of this machine.
+    /// Returns the interface's subnet that contains `address`, where `address` is not the interface's own.
     fn subnet(&self, address: IpAddr) -> Option<IpNet> {
         let mut own = self.addresses.iter().copied();
         own.find(|own| own.contains(&address) && own.addr() != address)
@@ -79,7 +79,7 @@ impl Links {
     }
 }
 
-/// All but the loopback interface and those of the pod network.
+/// Lists this machine's Ethernet interfaces, except loopback and those of the pod network.
 pub(super) fn read() -> Vec<Link> {
     let entries: Vec<_> = nix::ifaddrs::getifaddrs().into_iter().flatten().collect();
     let without_arp = InterfaceFlags::IFF_LOOPBACK | InterfaceFlags::IFF_NOARP;

@@ -6,7 +6,8 @@ pub(super) type Mac = [u8; 6];
 
 pub(super) const ARP: u16 = 0x0806;
 pub(super) const IPV6: u16 = 0x86dd;
-/// IEEE 802's first EtherType for local use. Not being IP, it needs no port in a firewall and crosses no router.
+/// The EtherType of election advertisements: IEEE 802's first EtherType for local use. It is not IP, so it needs no port in a firewall and
+/// crosses no router.
 pub(super) const ELECTION: u16 = 0x88b5;
 
 pub(super) const ICMPV6: u8 = 58;
@@ -14,13 +15,13 @@ pub(super) const NEIGHBOUR_SOLICITATION: u8 = 135;
 pub(super) const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 const BROADCAST: Mac = [0xff; 6];
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
-/// Ethernet, IPv4, the lengths of their addresses, and the first byte of the operation.
+/// The fixed start of an ARP packet: Ethernet, IPv4, the lengths of their addresses, and the first byte of the operation.
 const ARP_HEADER: [u8; 7] = [0, 1, 8, 0, 6, 4, 0];
 const ARP_REQUEST: u8 = 1;
 const ARP_REPLY: u8 = 2;
-/// With the version of the format.
+/// The first bytes of an advertisement, including the format version.
 const MAGIC: &[u8] = b"xebec\x01";
-/// So many addresses fit into the smallest MTU of IPv6.
+/// The number of address claims per advertisement packet, which fits into the minimum MTU of IPv6.
 const CLAIMS_PER_PACKET: usize = 70;
 
 /// A packet to send.
@@ -56,7 +57,7 @@ impl Request {
         is_valid.then_some(Request { target, sender })
     }
 
-    /// Tells the host at `to` that the target is at `own`.
+    /// Builds the ARP or NDP response that tells the host at `to` that the target address is at the MAC address `own`.
     pub(super) fn response(&self, own: Mac, to: Mac) -> Packet {
         match (self.target, self.sender) {
             (IpAddr::V4(target), IpAddr::V4(sender)) => arp(ARP_REPLY, (own, target), (to, sender)),
@@ -88,7 +89,8 @@ pub(super) fn asserted_address(bytes: &[u8]) -> Option<IpAddr> {
     }
 }
 
-/// Asks whether anybody has the address, and changes no cache: an ARP probe, or the solicitation of duplicate address detection.
+/// Builds a packet that asks whether any host has the address without changing neighbour caches: an ARP probe, or the solicitation of
+/// duplicate address detection.
 pub(super) fn probe(address: IpAddr, own: Mac) -> Packet {
     match address {
         IpAddr::V4(address) => Packet {
@@ -178,16 +180,16 @@ pub(super) fn solicited_node_group(address: Ipv6Addr) -> Ipv6Addr {
     Ipv6Addr::from_bits(prefix.to_bits() | address.to_bits() & 0xff_ffff)
 }
 
-/// What a node says about an address.
+/// A node's statement about one address in an advertisement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Claim {
     pub(super) address: IpAddr,
-    /// How badly it serves the address; none if it has just released it.
+    /// The sender's penalty for the address (higher is worse), or `None` if it has just released the address.
     pub(super) penalty: Option<u8>,
 }
 
-/// The magic, the node's id, a count, and for each claim one byte and 16 bytes of address. That byte is 0 for a release, and else
-/// the penalty plus 1. Version 0.3 sends only 0 and 1, and reads any other value as 1.
+/// Encodes a node's claims as advertisement packets: the magic, the node's id, a count, and for each claim one byte and 16 bytes of
+/// address. That byte is 0 for a release, and otherwise the penalty plus 1. Version 0.3 sends only 0 and 1, and reads any other value as 1.
 pub(super) fn advertisements(node: u64, claims: &[Claim]) -> impl Iterator<Item = Packet> {
     claims.chunks(CLAIMS_PER_PACKET).map(move |claims| {
         let mut payload = [MAGIC, &node.to_be_bytes(), &[claims.len() as u8]].concat();
@@ -229,7 +231,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn advertisements_are_read_as_written_also_with_padding_and_not_when_cut(
+        fn advertisements_round_trip_with_padding_and_are_rejected_when_truncated(
             node: u64,
             claims in prop::collection::vec(any::<(IpAddr, u8)>(), 1..200),
         ) {
@@ -249,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn announcements_and_their_parts_are_no_requests() {
+    fn whole_or_truncated_announcements_are_not_parsed_as_requests() {
         for address in ["192.0.2.9", "2001:db8::9"] {
             let payload = announcement(address.parse().unwrap(), [2; 6]).payload;
             for part in (0..=payload.len()).map(|length| &payload[..length]) {

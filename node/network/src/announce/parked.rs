@@ -1,7 +1,8 @@
-//! Pool addresses while the agent restarts: the kernel responds for them, so that they do not move and their connections last.
+//! Parks pool addresses on their interfaces while the agent restarts. The kernel then responds for them, so they do not move and their
+//! connections survive.
 //!
-//! Other nodes probe an address before they take it, and leave it to a holder that responds. The proxy's rules go on forwarding, and
-//! refuse all other ports. If the agent does not come back, the address expires.
+//! Other nodes probe an address before they take it, and leave it to a holder that responds. The proxy's rules keep forwarding, and reject
+//! all other ports. If the agent does not come back, the address expires.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -13,7 +14,8 @@ use super::expiring::expiring_address;
 use crate::checkpoint::Checkpoint;
 use crate::kernel::netlink::{addresses, connect};
 
-/// Longer than the restart of a master on a slow machine takes, and short enough for rules that follow no endpoints.
+/// The lifetime of a parked address. It is longer than the restart of a master on a slow machine, and short enough for proxy rules that get
+/// no endpoint updates meanwhile.
 pub(super) const LIFETIME_SECONDS: u32 = 60;
 const LABEL: &str = "xebec-pool";
 
@@ -28,7 +30,8 @@ fn request(netlink: &Handle, (link, address): (u32, IpAddr)) -> AddressAddReques
     expiring_address(netlink, link, address, LABEL, LIFETIME_SECONDS)
 }
 
-/// An address that cannot be parked moves to another node.
+/// Assigns the addresses to their interfaces, so that the kernel responds for them while the agent is down. An address that cannot be
+/// parked moves to another node.
 pub(super) async fn park(addresses: &Parked, checkpoint: &Checkpoint) {
     if addresses.is_empty() {
         return;

@@ -1,7 +1,7 @@
 //! Announces the pool addresses of LoadBalancer Services.
 //!
-//! No interface has them while the agent runs: it responds to ARP and NDP, and the proxy's rules take the packets that then come. So an
-//! address goes with a process that freezes, is never a source address, and leads to no port of the node.
+//! While the agent runs, the addresses are on no interface: the agent responds to ARP and NDP, and the proxy's rules handle the packets
+//! that follow. An address therefore moves away from a frozen process, is never a source address, and exposes no port of the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, UdpSocket};
@@ -28,37 +28,38 @@ use crate::local_node::LocalNode;
 use crate::routes::{Balancing, Published};
 use crate::services::{ServiceCache, ServiceState};
 
-/// For so long after its last advertisement, a host's ARP and NDP packets are no conflict: the election decides.
+/// How long after a host's last advertisement its ARP and NDP packets are not treated as a conflict, because the election decides.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
-/// For so long after its last advertisement, a node that responds for an address still counts as its holder.
+/// How long after its last advertisement a node that responds for an address still counts as its holder.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(2 * parked::LIFETIME_SECONDS as u64);
-/// Advertisements are not authenticated, so their senders need a limit.
+/// The maximum number of peers that are tracked. Advertisements are not authenticated, so their senders need a limit.
 const MAX_PEERS: usize = 4096;
 /// The time between two Events about one conflict.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 
-/// What the announcements are made from.
+/// The inputs and outputs of the task that announces pool addresses.
 pub(crate) struct Pool {
     pub(crate) node_name: String,
-    /// For addresses that are in no subnet of this node.
+    /// The interface on which to announce addresses that are in no subnet of this node.
     pub(crate) interface: Option<String>,
     pub(crate) services: Arc<ServiceCache>,
-    /// The checkpoint, which counts until a master responds.
+    /// The Services from the checkpoint, which are used until a master responds.
     pub(crate) saved: Option<ServiceState>,
     pub(crate) node: watch::Receiver<LocalNode>,
     pub(crate) agent: Arc<dyn NodeAgent>,
     pub(crate) health: health::Health,
-    /// Says which nodes this one does not reach.
+    /// The published state of the routes, which lists the nodes that this node cannot reach.
     pub(crate) routes: watch::Receiver<Option<Published>>,
-    /// Gets the addresses that this node holds.
+    /// The channel that publishes the pool addresses that this node holds.
     pub(crate) balancing: watch::Sender<Balancing>,
-    /// The addresses that the kernel holds while the agent restarts.
+    /// The checkpoint of the addresses that the kernel holds while the agent restarts.
     pub(crate) parked: Checkpoint,
-    /// Parks them after a crash. Only the `xebec` binary can run it.
+    /// The standby process that parks the addresses after a crash of the agent. Only the `xebec` binary can run it.
     pub(crate) standby: Option<Standby>,
 }
 
-/// Runs until `stop`, and then parks its addresses. It has neither sockets nor timers while no Service has a pool address.
+/// Announces the pool addresses until `stop`, and then parks those that it holds. It uses neither sockets nor timers while no Service has a
+/// pool address.
 pub(crate) async fn run(mut pool: Pool, stop: &CancellationToken) -> Result<(), AnnounceError> {
     let (mut announcer, resumed) = (None, still_parked(&pool.parked).await);
     let checkpoint = pool.parked.clone();
@@ -154,13 +155,13 @@ impl Pool {
 /// The sockets, and an election on each link that has had a candidate.
 struct Announcer {
     node: u64,
-    /// Also those that this node may not hold now: it may be the next to have a local endpoint.
+    /// All pool addresses, including those that this node may not hold now: it may be the next to have a local endpoint.
     addresses: BTreeSet<IpAddr>,
-    /// The node that last held each of them, and when that was last known.
+    /// For each pool address, the MAC address of the node that last held it, and when that was last confirmed.
     holders: BTreeMap<IpAddr, (Mac, Instant)>,
     candidates: Candidates,
     segments: BTreeMap<u32, Segment>,
-    /// Those of which an Event has said that they have no link.
+    /// The addresses for which an Event has reported that no link can announce them.
     unplaced: BTreeSet<IpAddr>,
     /// When each other node last advertised.
     peers: BTreeMap<Mac, Instant>,
@@ -172,14 +173,14 @@ struct Announcer {
     links: Links,
     advertisements: PacketSocket,
     arp: PacketSocket,
-    /// Only with IPv6 addresses: the kernel shows it every IPv6 packet.
+    /// The socket for NDP. It is open only while there are IPv6 addresses, because the kernel passes it every IPv6 packet.
     ndp: Option<PacketSocket>,
 }
 
 struct Segment {
     link: Link,
     election: Election,
-    /// With the membership in its multicast group for an IPv6 address.
+    /// The addresses that this node holds on the link. An IPv6 address has the socket that keeps the membership in its multicast group.
     held: BTreeMap<IpAddr, Option<UdpSocket>>,
 }
 
@@ -205,7 +206,7 @@ impl Announcer {
         })
     }
 
-    /// Gives each candidate to the election on its link, if that is up.
+    /// Assigns each candidate address to the election on its link, if that link is up.
     fn place(&mut self, pool: &Pool, resumed: &Parked) -> Result<(), AnnounceError> {
         let (links, now) = (&self.links.current, Instant::now());
         let mut placed: BTreeMap<u32, BTreeMap<IpAddr, Fitness>> = BTreeMap::new();
@@ -254,7 +255,7 @@ impl Announcer {
         Ok(())
     }
 
-    /// Cancel safe.
+    /// Runs the elections and responds to ARP and NDP until the machine's links change. Cancel safe.
     async fn serve_until_links_change(&mut self) -> Result<(), AnnounceError> {
         loop {
             let due = self.segments.values().map(|s| s.election.next_step()).min();
@@ -294,7 +295,8 @@ impl Announcer {
         }
     }
 
-    /// Before any decision: this process may not have run for a while.
+    /// Processes the advertisements that are queued in the socket. Call it before any decision, since this process may not have run for a
+    /// while.
     fn receive_waiting(&mut self) {
         for packet in self.advertisements.waiting() {
             self.receive(&packet);

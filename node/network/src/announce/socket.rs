@@ -13,7 +13,7 @@ use tokio::io::unix::AsyncFd;
 
 use super::packets::{self, Mac, Packet};
 
-/// More than a socket's buffer holds.
+/// The maximum number of queued packets that are read in one call, which is more than a socket's buffer holds.
 const MAX_WAITING: usize = 1024;
 
 /// A packet that has come in.
@@ -26,7 +26,7 @@ pub(super) struct Received {
 pub(super) struct PacketSocket(AsyncFd<OwnedFd>);
 
 impl PacketSocket {
-    /// Of IPv6 it receives only neighbour solicitations and advertisements.
+    /// Opens a packet socket for one EtherType. For IPv6 it receives only neighbour solicitations and advertisements.
     #[expect(unsafe_code, reason = "`tokio` registers a descriptor in no other way")]
     pub(super) fn open(ether_type: u16) -> io::Result<PacketSocket> {
         let socket = datagram_socket(AddressFamily::Packet)?;
@@ -39,12 +39,12 @@ impl PacketSocket {
         Ok(PacketSocket(registered?))
     }
 
-    /// Cancel safe.
+    /// Waits for the next packet. Cancel safe.
     pub(super) async fn receive(&self) -> io::Result<Received> {
         self.0.async_io(Interest::READABLE, |_| self.read()).await
     }
 
-    /// The packets that are there already, up to a limit that a flood cannot hold up.
+    /// Returns the packets that are already queued, up to a limit so that a flood cannot block the caller.
     pub(super) fn waiting(&self) -> Vec<Received> {
         std::iter::from_fn(|| self.read().ok())
             .take(MAX_WAITING)
@@ -68,7 +68,7 @@ impl PacketSocket {
         }
     }
 
-    /// A packet that cannot be sent is lost like any other: all are repeated.
+    /// Sends a packet on a link. A send error is treated as packet loss, since all packets are repeated.
     pub(super) fn send(&self, link: u32, packet: &Packet) {
         let to = link_address(link, packet.ether_type, packet.to);
         if let Err(error) = sendto(self.0.as_raw_fd(), &packet.payload, &to, MsgFlags::empty()) {
@@ -98,7 +98,7 @@ fn link_address(link: u32, ether_type: u16, [a, b, c, d, e, f]: Mac) -> LinkAddr
     address.expect("the family is AF_PACKET")
 }
 
-/// Leaves all other IPv6 traffic in the kernel.
+/// Attaches a filter that passes only NDP packets to the socket, so that all other IPv6 traffic stays in the kernel.
 #[expect(unsafe_code, reason = "`nix` does not attach socket filters")]
 fn accept_only_ndp(socket: &OwnedFd) -> io::Result<()> {
     let instruction = |code: u32, jf: u8, k: u32| libc::sock_filter {
@@ -134,7 +134,8 @@ fn accept_only_ndp(socket: &OwnedFd) -> io::Result<()> {
     }
 }
 
-/// Switches and the network card deliver the solicitations for `address` while the result lives. It has no port.
+/// Joins the solicited-node multicast group of `address`, so that switches and the network card deliver its solicitations while the
+/// returned socket is open. The socket has no port.
 pub(super) fn join_solicited_node_group(address: Ipv6Addr, link: u32) -> io::Result<UdpSocket> {
     let socket = UdpSocket::from(datagram_socket(AddressFamily::Inet6)?);
     socket.join_multicast_v6(&packets::solicited_node_group(address), link)?;

@@ -1,7 +1,8 @@
-//! A process that waits beside an agent which holds pool addresses, and parks them if that agent ends without doing so.
+//! A standby process that runs beside an agent which holds pool addresses, and parks them if the agent exits without doing so.
 //!
-//! It notices the end by its standard input. Then it listens in the agent's place: an address that another node has taken, as during a
-//! split of the link, must not get two holders. It ends with the addresses' lifetime, or when the next agent or `xebec halt` kills it.
+//! It detects the agent's exit through its standard input. It then listens in the agent's place, because an address that another node has
+//! taken, as during a partition of the link, must not get two holders. It exits when the addresses expire, or when the next agent or `xebec
+//! halt` kills it.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -18,14 +19,14 @@ use super::parked::{LIFETIME_SECONDS, Parked, park, parked_checkpoint, unpark};
 use super::socket::PacketSocket;
 use crate::subprocess;
 
-/// The subcommand that the agent gives its own binary, with `--agent-dir` and `--addresses`. A binary that runs an agent must lead
-/// it to [`stand_by`].
+/// The subcommand with which the agent starts its own binary as the standby process, with `--agent-dir` and `--addresses`. A binary that
+/// runs an agent must dispatch it to [`stand_by`].
 pub const COMMAND: &str = "pool-standby";
-/// The first word of its command line.
+/// The first word of the standby process's command line.
 const NAME: &str = "xebec-pool";
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The agent's side. To the process, dropping this is the agent's end.
+/// The agent's handle to the standby process. When it is dropped, the process acts as if the agent had exited.
 pub(crate) struct Standby {
     agent_dir: PathBuf,
     held: Parked,
@@ -33,7 +34,7 @@ pub(crate) struct Standby {
 }
 
 impl Standby {
-    /// Ends the process of a former agent.
+    /// Creates the handle, after killing the standby process of a previous agent.
     pub(crate) async fn new(agent_dir: &Path) -> Standby {
         end(agent_dir).await;
         Standby {
@@ -73,7 +74,7 @@ impl Standby {
     }
 }
 
-/// Kills the process of the agent with this directory. What it has parked stays.
+/// Kills the standby process of the agent with this directory. The addresses that it has parked stay.
 pub(crate) async fn end(agent_dir: &Path) {
     for process in subprocess::find(NAME, agent_dir) {
         process.signal(Signal::KILL);
@@ -82,10 +83,11 @@ pub(crate) async fn end(agent_dir: &Path) {
     }
 }
 
-/// The process itself. `addresses` is what the agent has passed.
+/// Runs the standby process. `addresses` is the argument that the agent has passed.
 ///
 /// # Errors
-/// The addresses are malformed, or the kernel refuses a socket. They then move to other nodes.
+///
+/// Fails if the addresses are malformed, or the kernel refuses a socket. The addresses then move to other nodes.
 pub fn stand_by(agent_dir: &Path, addresses: &str) -> Result<(), AnnounceError> {
     let addresses: Parked = serde_json::from_str(addresses).map_err(io::Error::from)?;
     io::stdin().read_to_end(&mut Vec::new())?;

@@ -1,4 +1,4 @@
-//! Real packets between namespaces; the kernel of the client verifies them.
+//! Tests of address announcements with real packets between network namespaces. The client's kernel verifies the packets.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -42,7 +42,7 @@ impl crate::NodeAgent for Warnings {
     }
 }
 
-/// A client whose bridge has two nodes.
+/// Creates a client namespace with a bridge, and two node namespaces attached to it.
 fn lan() -> (Namespace, [Namespace; 2]) {
     let (client, nodes) = (Namespace::new(), [Namespace::new(), Namespace::new()]);
     let configure = |host: &Namespace, device: &str, last: usize| {
@@ -80,7 +80,7 @@ fn cached(client: &Namespace, address: &str) -> Option<usize> {
     (0..2).find(|node| entry.contains(&format!("02:00:00:00:00:1{node}")))
 }
 
-/// The node that responds when the client asks again.
+/// Makes the client resolve the address again, and returns the index of the node that responds.
 fn resolve(client: &Namespace, address: &'static str) -> usize {
     eventually("a node responds", || {
         client.sh(&format!("ip neigh del {address} dev lan || true"));
@@ -96,7 +96,8 @@ fn resolve(client: &Namespace, address: &'static str) -> usize {
     })
 }
 
-/// Announces in a thread of the node until the result is dropped, which is as `kill -9` of the agent and its standby process.
+/// Runs the announcer on a thread in the node's namespace until the guard is dropped. Dropping it acts like `kill -9` of the agent and its
+/// standby process.
 fn announce(node: &Namespace, name: &str, services: &Arc<ServiceCache>) -> DropGuard {
     let (kill, no_dir) = (
         CancellationToken::new(),
@@ -229,7 +230,7 @@ fn with_the_policy_local_a_pool_address_follows_the_endpoint() {
 }
 
 #[test]
-fn a_virtual_ip_is_announced_is_no_source_and_expires() {
+fn virtual_ip_is_announced_is_never_a_source_address_and_expires() {
     if let Some(reason) = missing(&["ip"]) {
         return testbed_core::skip::because(reason);
     }
@@ -325,7 +326,7 @@ fn an_address_of_another_host_is_taken_only_once_it_is_free() {
 }
 
 #[test]
-fn a_link_that_drops_advertisements_is_named_and_has_one_holder() {
+fn link_that_drops_advertisements_is_reported_and_has_one_holder() {
     if let Some(reason) = missing(&["ip", "nft"]) {
         return testbed_core::skip::because(reason);
     }
@@ -344,7 +345,7 @@ fn a_link_that_drops_advertisements_is_named_and_has_one_holder() {
     }
 }
 
-/// Waits until the other node has probed both addresses so often, and checks all the while that it does not take them.
+/// Waits until the second node has probed both addresses `probes` times, and asserts throughout that it does not take them.
 fn stays_at_first_node(client: &Namespace, probes: usize) {
     let rules = "iifname node1 arp saddr ip 0.0.0.0 ether daddr ff:ff:ff:ff:ff:ff counter";
     client.sh(&format!("nft 'table bridge probes {{ chain c {{ type filter hook prerouting priority 0; {rules}; }}; }}'"));
@@ -416,7 +417,7 @@ fn a_pool_address_stays_while_broadcasts_are_lost_and_while_its_agent_restarts()
 }
 
 #[test]
-fn a_host_that_gets_the_address_later_is_noticed_by_its_requests() {
+fn host_that_later_uses_a_held_address_is_detected_by_its_requests() {
     if let Some(reason) = missing(&["ip"]) {
         return testbed_core::skip::because(reason);
     }

@@ -1,5 +1,5 @@
-//! An address that a program of this machine listens on while it is its turn. The kernel removes it unless it is renewed, so it does not
-//! outlive a process that was killed or is frozen.
+//! A virtual IP address that a program of this machine listens on while the machine holds it. The kernel removes the address unless it is
+//! renewed, so it does not outlive a killed or frozen process.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -14,15 +14,15 @@ use super::socket::PacketSocket;
 use super::{AnnounceError, announcement_interval, links, packets};
 use crate::kernel::netlink::{connect, step};
 
-/// The kernel counts in seconds, and may be up to one late.
+/// The lifetime of the virtual IP on its interface. The kernel counts in seconds, and may remove it up to one second late.
 const LIFETIME_SECONDS: u32 = 2;
-/// Programs that list addresses see it under this name in place of the interface's, if it is of IPv4.
+/// The label under which programs that list addresses see an IPv4 virtual IP, in place of the interface's name.
 const LABEL: &str = "xebec-vip";
 
-/// How many probes [`VirtualIp::probe`] sends, and how long it waits after each.
+/// The number of probes that [`VirtualIp::probe`] sends. It waits `PROBE_TIMEOUT` after each.
 const PROBES: u32 = 3;
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
-/// By then the address has expired at a former holder that was killed.
+/// The time after which the virtual IP has expired on a former holder that was killed.
 const HANDOVER_TIME: Duration = Duration::from_secs(5);
 
 /// A virtual IP address, held or not.
@@ -47,7 +47,8 @@ impl VirtualIp {
     /// How often [`VirtualIp::hold`] must be called.
     pub const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 
-    /// `interface` counts if none is in the address's subnet. Needs `CAP_NET_RAW`, and later `CAP_NET_ADMIN`.
+    /// Opens the sockets for a virtual IP. `interface` is used if no interface is in the address's subnet. Needs `CAP_NET_RAW`, and later
+    /// `CAP_NET_ADMIN`.
     pub fn open(address: IpAddr, interface: Option<String>) -> Result<VirtualIp, AnnounceError> {
         Ok(VirtualIp {
             address,
@@ -68,8 +69,8 @@ impl VirtualIp {
         Ok(links::find(&links::read(), address, interface)?.check()?)
     }
 
-    /// Says that another machine of this cluster has held the address until now. It is then taken at once, and probed a few seconds
-    /// later: the kernel of a holder that was killed still responds.
+    /// Records that another machine of this cluster has held the address until now. The address is then taken at once, and probed a few
+    /// seconds later, because the kernel of a killed holder still responds.
     pub fn expect_handover(&mut self) {
         self.is_handover = true;
     }
@@ -88,7 +89,8 @@ impl VirtualIp {
         Ok(())
     }
 
-    /// Reads what has come. Another interface of this machine on the same link responds too.
+    /// Reads the queued packets and returns the MAC address of another host that uses the address. Responses from this machine's other
+    /// interfaces on the same link are ignored.
     fn other_holder(&self, link: &Link, links: &[Link]) -> Option<Mac> {
         let all = self.socket.waiting().into_iter();
         let asserted = all.filter(|packet| {
@@ -103,7 +105,9 @@ impl VirtualIp {
     /// Takes the address or renews it, and announces it when that is due.
     ///
     /// # Errors
-    /// With [`AnnounceError::InUse`], whoever had the address first keeps it, be it this machine or the other. Go on calling then.
+    ///
+    /// After [`AnnounceError::InUse`], the machine that had the address first keeps it, which may be this one. Keep calling this method
+    /// after that error.
     pub async fn hold(&mut self) -> Result<(), AnnounceError> {
         let (links, address, now) = (links::read(), self.address, Instant::now());
         let link = links::find(&links, address, self.interface.as_deref())?;

@@ -1,6 +1,6 @@
-//! A short-lived cache of upstream responses: pods repeat their queries, and resolvers limit the rate.
+//! A short-lived cache of upstream responses, because pods repeat their queries and resolvers limit the rate.
 //!
-//! It must not know who is asked.
+//! It must not know which resolver is queried.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ const MAX_ENTRIES: usize = 10_000;
 /// The longest response that is kept, in bytes.
 const MAX_RESPONSE_BYTES: usize = 4096;
 
-/// A query without its id, and how it came: a response over TCP may be too long for UDP.
+/// The cache key: a query without its id, and its transport, since a response over TCP may be too long for UDP.
 type Key = (Vec<u8>, Transport);
 
 struct Entry {
@@ -27,7 +27,7 @@ struct Entry {
     until: Instant,
 }
 
-/// Responses by query.
+/// A cache of upstream DNS responses, keyed by query.
 #[derive(Default)]
 pub(super) struct Cache(Mutex<HashMap<Key, Entry>>);
 
@@ -42,7 +42,7 @@ fn key(query: &[u8], transport: Transport) -> Option<Key> {
 }
 
 impl Cache {
-    /// The response to a query that was asked before. Its records have as much less time to live as it is old.
+    /// Returns the cached response to a query, with the TTLs of its records reduced by its age.
     pub(super) fn find(&self, query: &[u8], transport: Transport, now: Instant) -> Option<Vec<u8>> {
         let id = u16::from_be_bytes(*query.first_chunk()?);
         let entries = self.0.lock();
@@ -60,7 +60,7 @@ impl Cache {
         response.to_vec().ok()
     }
 
-    /// Keeps a response for as long as its records live.
+    /// Caches a response for the TTL of its records.
     pub(super) fn insert(&self, query: &[u8], transport: Transport, response: &[u8], now: Instant) {
         if response.len() > MAX_RESPONSE_BYTES {
             return;
@@ -100,7 +100,7 @@ fn records(response: &mut Message) -> impl Iterator<Item = &mut Record> {
     sections.into_iter().flatten()
 }
 
-/// How long a response is good; none if it must not be kept. That a name does not exist holds for as long as its zone says.
+/// Returns how long a response may be cached, or `None` if it must not be. A negative response is cached for as long as its zone specifies.
 fn lifetime(response: &mut Message) -> Option<Duration> {
     let code = response.metadata.response_code;
     if response.metadata.truncation
@@ -148,7 +148,7 @@ mod tests {
         message.to_vec().expect("bytes")
     }
 
-    /// The seconds that the record still lives, asked after so many.
+    /// Caches `response`, and returns the remaining TTL of its record when it is looked up `seconds` later.
     fn after(response: &[u8], seconds: u64) -> Option<u32> {
         let (cache, now) = (Cache::default(), Instant::now());
         cache.insert(&query(1), Transport::Udp, response, now);
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_live_as_long_as_their_records() {
+    fn cached_responses_expire_with_the_ttl_of_their_records() {
         assert_eq!(after(&response(20, |_| {}), 5), Some(15));
         assert_eq!(after(&response(20, |_| {}), 20), None);
         assert_eq!(after(&response(300, |_| {}), 29), Some(271));

@@ -1,6 +1,6 @@
-//! Watches the ConfigMap `kube-system/coredns-custom`, keeps it on disk, and says in Events what of it takes no effect.
+//! Watches the ConfigMap `kube-system/coredns-custom`, saves it to disk, and reports in Events which parts of it take no effect.
 //!
-//! All nodes find the same problems and give their Events the same names, so each exists once.
+//! All nodes find the same problems and give their Events the same names, so each Event exists once.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -26,7 +26,8 @@ const MAX_MESSAGE: usize = 1000;
 /// How soon a failed write, to the disk or of an Event, is repeated.
 const RETRY_PERIOD: Duration = Duration::from_secs(10);
 
-/// Runs for ever. `files` begins with what `saved` holds; `own` are the addresses of the cluster DNS.
+/// Watches the ConfigMap `coredns-custom` forever and publishes its data to `files`, which starts with the content of `saved`. `own` are
+/// the addresses of the cluster DNS.
 pub(super) async fn follow(
     client: Client,
     own: &[IpAddr],

@@ -1,6 +1,6 @@
 //! The ConfigMap `coredns-custom` as k3s defines it: `*.server` holds server blocks, `*.override` more directives of the main block.
 //!
-//! Pure. What is wrong is left out and named; the rest takes effect. It must not know the API or sockets.
+//! Pure. Invalid parts are skipped and reported; the rest takes effect. It must not know the API or sockets.
 
 mod file;
 mod forward;
@@ -32,7 +32,7 @@ pub(super) type Files = BTreeMap<String, String>;
 /// Where k3s mounts the ConfigMap.
 const MOUNT: &str = "/etc/coredns/custom/";
 
-/// Something that takes no effect.
+/// An error in `coredns-custom`, with its key and line. The affected part takes no effect.
 #[derive(Debug, thiserror::Error)]
 #[error("{key}, line {line}: {error}")]
 pub(super) struct Problem {
@@ -89,7 +89,7 @@ enum ConfigError {
     Record(String, file::RecordError),
 }
 
-/// What directives are read with.
+/// The context in which the directives of a server block are parsed.
 struct Context<'a> {
     files: &'a Files,
     /// The addresses of the cluster DNS.
@@ -147,7 +147,7 @@ fn name(text: &str) -> Result<Name, ConfigError> {
     Ok(name.to_lowercase())
 }
 
-/// A CIDR stands for its reverse zones.
+/// Parses words as zone names. A CIDR stands for its reverse zones.
 fn zones(words: &[&str]) -> Result<Vec<Name>, ConfigError> {
     let mut zones = Vec::new();
     for word in words {
@@ -266,7 +266,7 @@ impl Block {
     }
 }
 
-/// What the cluster's Services say of a name; nothing if it is not theirs.
+/// A function that looks a name up in the cluster's Services, and returns `None` if it is not a cluster name.
 pub(super) type ClusterLookup<'a> = &'a dyn Fn(&Name) -> Option<Outcome>;
 
 /// All server blocks.
@@ -293,7 +293,8 @@ impl Default for Custom {
 }
 
 impl Custom {
-    /// `own` are the addresses of the cluster DNS.
+    /// Parses the ConfigMap's data into server blocks, and returns them with the problems found. `own` are the addresses of the cluster
+    /// DNS.
     pub(super) fn read(files: &Files, own: &[IpAddr]) -> (Custom, Vec<Problem>) {
         let mut custom = Custom::default();
         let mut context = Context {
@@ -359,7 +360,8 @@ impl Custom {
         self.blocks.push(block);
     }
 
-    /// The zone and block that serve a name, unless that is the main block. A zone around the cluster's domain does not hide it.
+    /// Returns the zone and server block that serve a name, or `None` for the main block. A parent zone of the cluster's domain does not
+    /// hide that domain.
     pub(super) fn block_of(&self, name: &Name, domain: &Name) -> Option<(&Name, &Block)> {
         if self.zones.is_empty() {
             return None;
@@ -374,7 +376,7 @@ impl Custom {
         Some((zone, self.blocks.get(*index)?))
     }
 
-    /// The name after rewrites, and what is known of that.
+    /// Looks a name up, and returns the name after rewrites with the outcome of the lookup.
     pub(super) fn find(
         &self,
         name: &Name,

@@ -21,9 +21,9 @@ use super::{DnsError, metrics, probe};
 
 /// The user and group `nobody`.
 const NOBODY: u32 = 65_534;
-/// How often a process without an agent looks whether the node still has its address.
+/// How often a DNS process without an agent checks whether the node still has its address.
 const ORPHAN_PERIOD: Duration = Duration::from_secs(1);
-/// How often the agent is given what was counted.
+/// How often the DNS process sends its metrics to the agent.
 const METRICS_PERIOD: Duration = Duration::from_secs(2);
 
 /// Runs the cluster DNS until SIGTERM, as the agent starts it: standard input is the UDP socket, standard output the TCP listener,
@@ -114,7 +114,7 @@ fn standard_streams() -> std::io::Result<(Sockets, UnixStream)> {
     Ok((sockets, UnixStream::from_std(agent)?))
 }
 
-/// It parses what any pod sends.
+/// Switches the process to the user `nobody`, because it parses whatever any pod sends.
 fn drop_privileges() -> nix::Result<()> {
     nix::sys::prctl::set_no_new_privs()?;
     setgroups(&[])?;

@@ -1,7 +1,7 @@
-//! What the agent and the DNS process say to each other: lines over a pair of sockets.
+//! The line-based protocol between the agent and the DNS process, over a pair of sockets.
 //!
-//! The agent sends JSON, [`Settings`] first; the process sends [`READY`], [`METRICS`] and its log.
-//! Both are always the same binary, so this is no stable format.
+//! The agent sends JSON, [`Settings`] first; the process sends [`READY`], [`METRICS`] and its log. Both are always the same binary, so this
+//! is not a stable format.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -16,35 +16,36 @@ use crate::services::{Change, Snapshot};
 /// The line by which the process says that it reads from the sockets.
 pub(super) const READY: &str = "ready";
 
-/// The first word of a line with what the process has counted.
+/// The first word of a line that carries the DNS process's metrics.
 pub(super) const METRICS: &str = "metrics";
 
-/// How much is written at once. All Services of a large cluster are megabytes.
+/// The number of bytes that are written to the DNS process at once. The Services of a large cluster take megabytes.
 const CHUNK_BYTES: usize = 32 * 1024;
 
-/// The first line from the agent.
+/// The settings of the DNS process, which are the first line that the agent sends.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Settings {
     /// All addresses of the cluster DNS.
     pub(super) addresses: Vec<IpAddr>,
-    /// The file that names the resolvers of other names.
+    /// The `resolv.conf` that lists the upstream resolvers.
     pub(super) resolv_conf: PathBuf,
 }
 
-/// A further line from the agent.
+/// A line that the agent sends to the DNS process after the settings.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Update {
     Change(Change),
     /// The data of `coredns-custom`.
     Custom(Files),
     Nodes(NodeAddresses),
-    /// All was sent: serve. Until Services are `known`, the cluster's names get a server failure.
+    /// Tells the process that all state was sent and that it should serve. Until Services are `known`, queries for cluster names get a
+    /// server failure.
     Serve {
         known: bool,
     },
 }
 
-/// The agent's end.
+/// The agent's end of the connection to the DNS process.
 pub(super) struct Feed<W> {
     to: W,
     sent: Snapshot,

@@ -1,4 +1,4 @@
-//! Asks upstream resolvers about a name and passes their responses on, each for a while.
+//! Forwards queries to upstream resolvers, and caches their responses briefly.
 //!
 //! It must not know the cluster's own names.
 
@@ -14,9 +14,9 @@ use super::resolver::Resolver;
 use super::response::Transport;
 use super::wire::{is_truncated, limit_ttls};
 
-/// How often each resolver is asked.
+/// The number of attempts per resolver for one query.
 const ATTEMPTS: usize = 2;
-/// No resolver is asked after this: the client has given up.
+/// The deadline of a forwarded query. No resolver is tried after it, since the client has given up.
 const DEADLINE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -26,11 +26,11 @@ pub(super) struct Options {
     pub(super) sequential: bool,
 }
 
-/// A set of resolvers, and what they have said.
+/// A set of upstream resolvers, with a cache of their responses.
 #[derive(Debug)]
 pub(super) struct Forwarder {
     resolvers: Vec<Arc<Resolver>>,
-    /// Whether the host's resolvers follow them.
+    /// Whether the host's resolvers are used after the configured resolvers.
     with_host: bool,
     options: Options,
     turn: AtomicUsize,
@@ -57,7 +57,7 @@ impl Forwarder {
         Forwarder::new(&[], true, options)
     }
 
-    /// Whom to ask, in order. If all are down, one of them may be back.
+    /// Returns the resolvers to try, in order. If all are down, it returns one of them, which may have recovered.
     fn attempts(&self, host: &ResolvConf) -> Vec<Arc<Resolver>> {
         let mut all = self.resolvers.clone();
         if self.with_host {
@@ -91,7 +91,7 @@ impl Forwarder {
         }
     }
 
-    /// The response has the query's id.
+    /// Returns the cached response to a query, with the query's id.
     pub(super) fn cached(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let known = self
             .answers

@@ -1,6 +1,6 @@
 //! The metrics of the cluster DNS, with CoreDNS's names.
 //!
-//! A DNS process counts and hands its counts to the agent, which adds them up and shows them with the node's other metrics.
+//! A DNS process sends its counts to the agent, which adds them up and exports them with the node's other metrics.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ const BYTES: &[f64] = &[
     0.0, 100.0, 200.0, 300.0, 400.0, 511.0, 1023.0, 2047.0, 4095.0, 8291.0, 16e3, 32e3, 48e3, 64e3,
 ];
 
-/// In a DNS process what was not handed over yet; in the agent the sums.
+/// The DNS metrics: in a DNS process, the counts not yet sent to the agent; in the agent, the totals.
 static COUNTS: Mutex<Counts> = Mutex::new(Counts(BTreeMap::new()));
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -37,7 +37,7 @@ pub(super) enum Metric {
 }
 
 impl Metric {
-    /// Its name, its help, and the bounds of its buckets if it is a histogram.
+    /// Returns the metric's name, its help text, and its bucket bounds if it is a histogram.
     #[rustfmt::skip]
     fn describe(self) -> (&'static str, &'static str, &'static [f64]) {
         match self {
@@ -69,7 +69,7 @@ impl Metric {
         }
     }
 
-    /// `labels` are the values of [`Metric::labels`].
+    /// Increments the metric. `labels` are the values of [`Metric::labels`].
     pub(super) fn count(self, labels: &[&str]) {
         self.observe(labels, 0.0);
     }
@@ -85,11 +85,11 @@ impl Metric {
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Series {
     sum: f64,
-    /// Not cumulative. The last is for values above all bounds, and is the only one of a counter.
+    /// The count in each bucket, not cumulative. The last bucket is for values above all bounds, and is the only bucket of a counter.
     buckets: Vec<u64>,
 }
 
-/// Series by metric, and by the values of their labels as lines.
+/// The DNS metrics' series, keyed by metric and then by their label values joined as lines.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Counts(BTreeMap<Metric, BTreeMap<String, Series>>);
 
@@ -103,7 +103,7 @@ impl Counts {
     }
 }
 
-/// What was counted since the last call, as JSON; nothing if nothing was.
+/// Returns the counts since the last call as JSON, or `None` if nothing was counted.
 pub(super) fn take() -> Option<String> {
     let counts = std::mem::take(&mut *COUNTS.lock());
     serde_json::to_string(&counts)
@@ -111,7 +111,7 @@ pub(super) fn take() -> Option<String> {
         .filter(|_| !counts.0.is_empty())
 }
 
-/// Adds what [`take`] gave in another process.
+/// Adds the counts that [`take`] returned in another process.
 pub(super) fn add(json: &str) {
     let more: Counts = serde_json::from_str(json).unwrap_or_default();
     let mut counts = COUNTS.lock();
@@ -177,7 +177,8 @@ pub(super) fn code_label(response: &[u8]) -> &'static str {
     }
 }
 
-/// The label `type`. Clients cannot make more series than there are known types.
+/// Returns the value of the label `type` for a query. Only known types have their own value, so clients cannot create more series than
+/// that.
 pub(super) fn type_label(kind: Option<RecordType>) -> &'static str {
     match kind {
         None | Some(RecordType::Unknown(_)) => "other",

@@ -1,4 +1,4 @@
-//! What a name asks for, by its shape alone.
+//! Classifies a DNS name by its form alone.
 //!
 //! Pure. It must not know which Services exist.
 
@@ -36,7 +36,7 @@ pub(super) enum NameKind {
     },
     /// `1-2-3-4.NAMESPACE.pod.ZONE`
     Pod { address: IpAddr },
-    /// In the cluster's domain, but nothing that can be.
+    /// A name in the cluster's domain that has no valid form.
     Nothing,
     /// A name below `in-addr.arpa` or `ip6.arpa` that stands for one address.
     Reverse(IpAddr),
@@ -94,7 +94,7 @@ pub(super) fn classify(name: &Name, zone: &Name) -> NameKind {
     }
 }
 
-/// `1-2-3-4` or `2001-db8--1`
+/// Parses an address that is written as a DNS label, such as `1-2-3-4` or `2001-db8--1`.
 pub(super) fn dashed_address(text: &str) -> Option<IpAddr> {
     if let Ok(address) = text.replace('-', ".").parse::<Ipv4Addr>() {
         return Some(IpAddr::V4(address));
@@ -105,7 +105,7 @@ pub(super) fn dashed_address(text: &str) -> Option<IpAddr> {
         .map(IpAddr::V6)
 }
 
-/// An address as a label.
+/// Formats an address as a DNS label, with dashes as separators.
 pub(super) fn dashed(address: IpAddr) -> String {
     address.to_string().replace(['.', ':'], "-")
 }
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_placed() {
+    fn dns_names_are_classified_by_their_form() {
         let own = str::to_owned;
         check("cluster.local.", NameKind::Apex);
         check(

@@ -8,7 +8,7 @@ use hickory_proto::rr::{Name, RData, Record, RecordType};
 
 use super::outcome::Outcome;
 
-/// As long as k3s lets them be cached.
+/// The TTL of the records of node names, the same as in k3s.
 const TTL_SECONDS: u32 = 30;
 
 /// The InternalIPs of each node.
@@ -36,7 +36,8 @@ impl NodeNames {
         NodeNames(records)
     }
 
-    /// Nothing for other names, and for types that a hosts file does not have: a node may be named after a real domain.
+    /// Looks up a node's name or address. Returns `None` for other names, and for record types that a hosts file does not have, since a
+    /// node may be named after a real domain.
     pub(super) fn find(&self, name: &Name, kind: RecordType) -> Option<Outcome> {
         let is_served = matches!(kind, RecordType::A | RecordType::AAAA | RecordType::PTR);
         let known = self.0.get(name).filter(|_| is_served)?;

@@ -1,4 +1,4 @@
-//! What is known about one name, whoever knows it: the cluster's Services, or a directive of `coredns-custom`.
+//! The result of looking up one name, whether in the cluster's Services or in a directive of `coredns-custom`.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ pub(super) struct Answer {
     pub(super) additionals: Vec<Record>,
 }
 
-/// What is known about a name.
+/// The result of looking up a name.
 #[derive(Debug)]
 pub(super) enum Outcome {
     Answer(Answer),
@@ -25,7 +25,7 @@ pub(super) enum Outcome {
         target: Name,
         ttl: u32,
     },
-    /// These resolvers must be asked, or else the host's.
+    /// The query must be forwarded to these resolvers, or to the host's if `None`.
     Forward(Option<Arc<Forwarder>>),
 }
 
@@ -34,7 +34,7 @@ impl Outcome {
         Outcome::negative(code, None)
     }
 
-    /// No such name or no such record, for as long as the start of authority says.
+    /// Returns a negative answer (no such name, or no such record), which clients may cache for as long as the SOA record specifies.
     pub(super) fn negative(code: ResponseCode, soa: Option<Record>) -> Outcome {
         Outcome::Answer(Answer {
             code,

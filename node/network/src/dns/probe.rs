@@ -8,7 +8,7 @@ use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-/// How long one query may take, and how many are sent.
+/// The timeout of one probe query. Up to `ATTEMPTS` queries are sent.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const ATTEMPTS: u32 = 4;
 
@@ -41,8 +41,8 @@ async fn ask(socket: &tokio::net::UdpSocket, query: &[u8]) -> std::io::Result<us
     socket.recv(&mut [0; 512]).await
 }
 
-/// Any response counts. It asks from two addresses: kube-proxy's mode iptables drops responses to untracked queries from loopback,
-/// and its mode nftables drops the tracked ones from the server's own address.
+/// Sends probe queries to the cluster DNS; any response is a success. It queries from two source addresses: kube-proxy's iptables mode
+/// drops responses to untracked queries from loopback, and its nftables mode drops the tracked ones from the server's own address.
 pub(super) async fn probe(address: SocketAddr, zone: &Name) -> Result<(), ProbeError> {
     let open = |source: IpAddr| {
         let socket = connect_from(source, address).and_then(tokio::net::UdpSocket::from_std);

@@ -1,6 +1,6 @@
-//! DNS processes from the outside: start one, find those of a former agent and take their sockets, end them.
+//! Manages DNS processes: starts one, finds those of a previous agent and takes over their sockets, and stops them.
 //!
-//! Nothing about them is kept in a file, so a full disk changes nothing. It must not know when to do which.
+//! Nothing about them is kept in a file, so a full disk changes nothing. This module must not know when to do which.
 
 use std::io;
 use std::net::IpAddr;
@@ -18,12 +18,13 @@ use super::socket::Sockets;
 use super::{COMMAND, DnsConfig};
 use crate::subprocess;
 
-/// The first word of its command line.
+/// The first word of the DNS process's command line.
 const NAME: &str = "xebec-dns";
 /// How long a process may take to finish its queries before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Starts this very binary, whatever is at its path by now, and gives the connection to it. It outlives the agent.
+/// Starts the running binary as a DNS process, even if the file at its path was replaced, and returns the connection to it. The process
+/// outlives the agent.
 pub(super) fn spawn(config: &DnsConfig, sockets: &Sockets) -> io::Result<(Child, UnixStream)> {
     let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
     ours.set_nonblocking(true)?;

@@ -11,17 +11,17 @@ use hickory_proto::rr::{Name, RData, Record, RecordType};
 use super::names::{NameKind, dashed, dashed_address};
 use crate::services::{Endpoint, ServiceInfo, ServiceState};
 
-/// Seconds that a response may be kept: short, since endpoints come and go.
+/// The TTL of the cluster's records. It is short, since endpoints come and go.
 pub(super) const TTL_SECONDS: u32 = 5;
 /// The version of the DNS specification that is followed.
 const SPECIFICATION: &str = "1.1.0";
 /// The most records in one response; more would not fit in a message anyway.
 const MAX_RECORDS: usize = 1000;
 
-/// What is known about a name.
+/// The result of looking up a name in the cluster's records.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Lookup {
-    /// Answers, and records that go with them. No answers: the name exists, but not with this type.
+    /// The answer records and their additional records. Without answers, the name exists but has no record of this type.
     Records {
         answers: Vec<Record>,
         additionals: Vec<Record>,
@@ -30,7 +30,7 @@ pub(super) enum Lookup {
     Alias(Name),
     /// There is no such name.
     NoName,
-    /// Others must be asked.
+    /// The name is not the cluster's, so upstream resolvers must be queried.
     Elsewhere,
 }
 
@@ -112,7 +112,7 @@ impl Zone<'_> {
         }
     }
 
-    /// The start of authority, which also says how long "there is none" may be kept.
+    /// Returns the zone's SOA record, which also sets how long negative answers may be cached.
     pub(super) fn soa(&self) -> Record {
         let hostmaster = self
             .name
@@ -342,7 +342,7 @@ impl Zone<'_> {
     }
 }
 
-/// Each target has a name, a port and addresses.
+/// Builds the SRV records for `targets`, each of which has a name, a port and addresses.
 fn srv_records(name: &Name, targets: Vec<(Name, u16, Vec<IpAddr>)>) -> Lookup {
     // With two address families a pod is in two slices, and with two ports twice in each.
     let (mut ports, mut hosts) = (BTreeSet::new(), BTreeMap::<Name, Vec<IpAddr>>::new());

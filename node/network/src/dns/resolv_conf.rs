@@ -13,7 +13,7 @@ use super::resolver::Resolver;
 
 /// The most resolvers that are read from the file.
 const MAX_RESOLVERS: usize = 8;
-/// What systemd-resolved writes for everyone but itself: the real resolvers.
+/// The file in which systemd-resolved lists the real upstream resolvers instead of its own stub.
 const SYSTEMD_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
 /// systemd-resolved's own listener.
 const SYSTEMD_STUB: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
@@ -39,7 +39,7 @@ pub(super) fn nameservers(text: &str) -> impl Iterator<Item = SocketAddr> {
     })
 }
 
-/// A router's link-local address comes with its interface: `fe80::1%eth0`.
+/// Parses the address of a `nameserver` line. A router's link-local address includes its interface: `fe80::1%eth0`.
 fn nameserver(word: &str) -> Option<SocketAddr> {
     let Some((address, interface)) = word.split_once('%') else {
         return Some(SocketAddr::new(word.parse().ok()?, PORT));
@@ -53,7 +53,7 @@ fn nameserver(word: &str) -> Option<SocketAddr> {
 #[derive(Debug)]
 pub(super) struct ResolvConf {
     path: PathBuf,
-    /// The addresses of the cluster DNS: asking them would go on forever.
+    /// The addresses of the cluster DNS, which are skipped because forwarding to them would loop.
     own: Vec<IpAddr>,
     cached: Mutex<(Option<SystemTime>, Vec<Arc<Resolver>>)>,
 }
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn resolvers_are_read_but_never_ourselves() {
+    fn resolv_conf_is_parsed_without_the_cluster_dns_address() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let file = dir.path().join("resolv.conf");
         let own = "10.43.0.10".parse().expect("address");

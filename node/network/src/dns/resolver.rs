@@ -1,6 +1,6 @@
-//! One upstream resolver: how it is asked, and whether it responds.
+//! One upstream resolver: how it is queried, and whether it is healthy.
 //!
-//! A query that fails proves nothing, as one name may be slow. It starts health checks, which go on until one is answered.
+//! A failed query proves nothing, since a single name may be slow. It only starts health checks, which continue until one is answered.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::Ordering::Relaxed;
@@ -23,7 +23,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a health check may take, and the time between two.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// After so many failed health checks in a row the resolver is down.
+/// The number of consecutive failed health checks after which a resolver counts as down.
 const MAX_FAILS: u32 = 2;
 /// The buffer for one response, in bytes.
 const MAX_MESSAGE_BYTES: usize = 65_535;

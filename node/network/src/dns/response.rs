@@ -1,4 +1,4 @@
-//! From a query to a message: what can be answered at once, what must be asked elsewhere, and how responses are cut to size.
+//! Builds the response to a query: decides whether it is answered at once or forwarded, and truncates responses to size.
 //!
 //! Pure. It must not know sockets.
 
@@ -20,46 +20,46 @@ use crate::services::ServiceState;
 
 /// The largest UDP response in bytes: what crosses every network unfragmented (DNS Flag Day 2020).
 pub(super) const MAX_UDP_BYTES: u16 = 1232;
-/// The largest UDP response in bytes to a client that says nothing.
+/// The maximum size in bytes of a UDP response to a client that advertises no size.
 const CLASSIC_UDP_BYTES: u16 = 512;
 /// The largest TCP response in bytes.
 const MAX_TCP_BYTES: u16 = u16::MAX;
 /// The longest chain of aliases that is followed.
 const MAX_ALIASES: usize = 16;
 
-/// How a query came.
+/// The transport over which a query arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Transport {
     Udp,
     Tcp,
 }
 
-/// What is to be done about a query.
+/// The action to take for a query.
 #[derive(Debug)]
 pub(super) enum Decision {
-    /// Send this.
+    /// Send this response.
     Reply(Box<Message>),
-    /// Ask these resolvers, or else the host's. Without a `chase` the query is passed on as it is.
+    /// Forward to these resolvers, or to the host's if there are none. Without a `chase`, the query is forwarded unchanged.
     Forward {
         to: Option<Arc<Forwarder>>,
         chase: Option<Box<Chase>>,
     },
-    /// Say nothing: a response to a response could go on forever.
+    /// Send no response, because responding to a response could loop forever.
     Silence,
 }
 
-/// A response that lacks what resolvers say of an alias's target, or of a rewritten name.
+/// A partial response that still needs the upstream answer for an alias's target or a rewritten name.
 #[derive(Debug)]
 pub(super) struct Chase {
     reply: Message,
-    /// What the client knows `target` as.
+    /// The name under which the client knows `target`.
     name: Name,
     pub(super) target: Name,
     pub(super) kind: RecordType,
 }
 
 impl Chase {
-    /// The whole response.
+    /// Completes the response with the upstream answer `found`.
     pub(super) fn finish(mut self, found: Message) -> Message {
         self.reply.metadata.authoritative = false;
         self.reply.metadata.truncation = found.metadata.truncation;
@@ -77,14 +77,14 @@ impl Chase {
 pub(super) struct Cluster<'a> {
     pub(super) zone: &'a Name,
     pub(super) server: IpAddr,
-    /// `None` until Services are known.
+    /// The state of the Services, or `None` until it is known.
     pub(super) state: Option<&'a ServiceState>,
     pub(super) custom: &'a Custom,
     pub(super) nodes: &'a NodeNames,
 }
 
 impl Cluster<'_> {
-    /// What Services and nodes say of a name; nothing if it is not theirs.
+    /// Looks a name up in the Services and nodes. Returns `None` if the name belongs to neither.
     fn find(&self, name: &Name, kind: RecordType) -> Option<Outcome> {
         let shape = classify(name, self.zone);
         if matches!(shape, NameKind::Outside | NameKind::Reverse(_))
@@ -126,13 +126,13 @@ impl Cluster<'_> {
     }
 }
 
-/// Whether it is the agent's probe, which no configuration may send elsewhere.
+/// Returns whether a query is the agent's probe, which no configuration may forward elsewhere.
 pub(super) fn is_probe(request: &Message, zone: &Name) -> bool {
     let query = request.queries.first();
     query.is_some_and(|query| query.query_type() == RecordType::SOA && query.name() == zone)
 }
 
-/// Decides on a message.
+/// Decides whether to answer, forward or ignore a message.
 pub(super) fn decide(request: &Message, cluster: &Cluster<'_>) -> Decision {
     if request.metadata.message_type != MessageType::Query {
         return Decision::Silence;
@@ -218,7 +218,8 @@ fn complete(mut message: Message, mut answer: Answer, asked: &Name, name: &Name)
     message
 }
 
-/// Clients take the first of several records, so each query gets another one, as with CoreDNS's `loadbalance`. Aliases stay in front.
+/// Rotates the answer records by the query's id, as CoreDNS's `loadbalance` does, since clients use the first record. Aliases stay in
+/// front.
 fn rotate(answers: &mut [Record], id: u16) {
     let is_same_set =
         |a: &Record, b: &Record| a.record_type() == b.record_type() && a.name == b.name;
@@ -247,14 +248,14 @@ fn response(request: &Message) -> Message {
     message
 }
 
-/// A response that says why there is none.
+/// Returns an empty response with the error `code`.
 pub(super) fn failure(request: &Message, code: ResponseCode) -> Message {
     let mut message = response(request);
     message.metadata.response_code = code;
     message
 }
 
-/// The most bytes that a client takes.
+/// Returns the maximum response size in bytes that the client accepts.
 fn limit(request: &Message, transport: Transport) -> u16 {
     match (transport, &request.edns) {
         (Transport::Tcp, _) => MAX_TCP_BYTES,
@@ -263,7 +264,7 @@ fn limit(request: &Message, transport: Transport) -> u16 {
     }
 }
 
-/// A resolver's response, with its addresses rotated, and cut if it is more than the client takes.
+/// Rotates the addresses in an upstream response, and truncates it if it exceeds the size that the client accepts.
 pub(super) fn fit(response: Vec<u8>, request: &Message, transport: Transport) -> Option<Vec<u8>> {
     let fits = response.len() <= usize::from(limit(request, transport));
     let kind = request.queries.first().map(|query| query.query_type());
@@ -281,8 +282,8 @@ pub(super) fn fit(response: Vec<u8>, request: &Message, transport: Transport) ->
     encode(&message, request, transport)
 }
 
-/// The message's bytes. Of a response that is too large as many records stay as fit, with the mark that asks for TCP: some clients
-/// have none.
+/// Encodes a response. A response that is too large gets the truncation flag but keeps as many records as fit, since some clients cannot
+/// retry over TCP.
 pub(super) fn encode(
     message: &Message,
     request: &Message,
@@ -369,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_names_get_the_start_of_authority() {
+    fn unknown_cluster_names_get_nxdomain_with_the_soa_record() {
         let state = ServiceState::default();
         let message = replied(
             &question("a.b.svc.cluster.local.", RecordType::A),
@@ -386,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn large_answers_are_cut_for_udp_only() {
+    fn large_responses_are_truncated_only_over_udp() {
         let state = crowded(200);
         let mut request = question("db.ns.svc.cluster.local.", RecordType::A);
         let message = replied(&request, Some(&state));
@@ -435,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_to_answers_are_not_sent() {
+    fn incoming_dns_response_gets_no_reply() {
         let mut message = question("example.org.", RecordType::A);
         message.metadata.message_type = MessageType::Response;
         assert!(matches!(decided(&message, None), Decision::Silence));

@@ -33,11 +33,11 @@ use crate::services::ServiceState;
 const MAX_FORWARDED: usize = 1024;
 /// The most TCP connections at a time; further ones are closed.
 const MAX_CONNECTIONS: usize = 512;
-/// How long a TCP connection may be silent.
+/// How long a TCP connection may be idle.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The buffer for one UDP query, in bytes.
 const MAX_QUERY_BYTES: usize = 4096;
-/// How long queries that were taken may go on after the stop.
+/// How long queries in flight may continue after the server is stopped.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Server {
@@ -52,11 +52,11 @@ pub(super) struct Server {
     resolv_conf: ResolvConf,
     host: Forwarder,
     forwarded: Arc<Slots>,
-    /// Queries that wait for resolvers, and TCP connections.
+    /// The tasks of forwarded queries and of TCP connections.
     tasks: TaskTracker,
 }
 
-/// A query as it came.
+/// A DNS query as it was received.
 struct Request {
     message: Message,
     bytes: Vec<u8>,
@@ -65,7 +65,7 @@ struct Request {
 }
 
 impl Request {
-    /// The error is the response to what cannot be decoded, if that gets one.
+    /// Decodes a query. If that fails, the error holds the response to send, if any.
     fn parse(bytes: Vec<u8>, transport: Transport) -> Result<Request, Option<Vec<u8>>> {
         let (message, bytes) = match Message::from_vec(&bytes) {
             Ok(message) => (message, bytes),
@@ -198,7 +198,7 @@ impl Server {
         }
     }
 
-    /// Takes queries until `stop`, and finishes those that it has taken. The rest stay in the sockets, for the next process.
+    /// Serves queries until `stop`, and then finishes those in flight. Unread queries stay in the sockets for the next process.
     pub(super) async fn serve(
         self: Arc<Self>,
         sockets: Sockets,
@@ -254,7 +254,7 @@ impl Server {
         }
     }
 
-    /// Asks resolvers: for the query itself, or for the name that it has led to.
+    /// Forwards a query to upstream resolvers: the query itself, or a query for the name that an alias or rewrite has led to.
     async fn forward(
         &self,
         request: &Request,
@@ -275,7 +275,8 @@ impl Server {
         response.or_else(|| request.failure())
     }
 
-    /// A response that is truncated is asked for again over TCP: the client may have none.
+    /// Queries upstream resolvers for the target of `chase`. A truncated response is retried over TCP, since the client may not support
+    /// TCP.
     async fn resolve(
         &self,
         to: &Forwarder,

@@ -1,4 +1,4 @@
-//! A limit on concurrent work, whose last quarter is for clients that have less than a quarter.
+//! A concurrency limit whose last quarter is reserved for clients that use less than a quarter of it.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -8,11 +8,11 @@ use parking_lot::Mutex;
 
 pub(super) struct Slots {
     limit: usize,
-    /// In all, and by client.
+    /// The number of slots in use, in total and per client.
     taken: Mutex<(usize, HashMap<IpAddr, usize>)>,
 }
 
-/// It is free again when this is dropped.
+/// One slot of the concurrency limit, which is released when this is dropped.
 pub(super) struct Slot(Arc<Slots>, IpAddr);
 
 impl Slots {

@@ -22,7 +22,7 @@ pub(super) struct Sockets {
 }
 
 impl Sockets {
-    /// Where another program has the port, they get others.
+    /// Binds the UDP and TCP sockets. If another program uses the port, other ports are chosen.
     pub(super) fn bind(address: SocketAddr) -> Result<Sockets, DnsError> {
         let failed = |protocol| {
             move |source| DnsError::Listen {
@@ -43,7 +43,8 @@ impl Sockets {
     }
 }
 
-/// Opens a socket at an address; at another port of it where a program has this one, perhaps for all addresses of the machine.
+/// Opens a socket at `address`, or at another port of the same IP address if a program already uses this port, perhaps on all addresses of
+/// the machine.
 fn or_elsewhere<T>(
     address: SocketAddr,
     open: fn(SocketAddr) -> std::io::Result<T>,
@@ -87,7 +88,7 @@ mod tests {
     use crate::testbed::{Namespace, missing};
 
     #[test]
-    fn a_port_that_is_taken_is_replaced() {
+    fn another_port_is_bound_if_the_dns_port_is_in_use() {
         if let Some(why) = missing(&["ip"]) {
             testbed_core::skip::because(why);
             return;

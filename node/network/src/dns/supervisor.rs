@@ -32,7 +32,7 @@ const PROBE_PERIOD: Duration = Duration::from_secs(2);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The shortest time between the starts of two processes.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
-/// The shortest time between two updates: each looks at all Services.
+/// The minimum interval between two updates to a DNS process, since each update scans all Services.
 const FEED_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why a process no longer serves.
@@ -48,13 +48,13 @@ enum ProcessError {
     Probe(ProbeError),
 }
 
-/// What the processes are fed from, and where they are reported.
+/// The sources of the data that is sent to the DNS processes, and where their health is reported.
 pub(crate) struct Sources<'a> {
     pub(crate) client: kube::Client,
     pub(crate) services: &'a ServiceCache,
-    /// Gives the Services of the checkpoint.
+    /// A function that returns the Services from the checkpoint.
     pub(crate) saved: &'a (dyn Fn() -> Option<Snapshot> + Sync),
-    /// Until they are listed, those of the checkpoint count.
+    /// The cluster's nodes. Until they are listed, the nodes from the checkpoint are used.
     pub(crate) nodes: watch::Receiver<Option<Nodes>>,
     pub(crate) saved_nodes: &'a Checkpoint,
     pub(crate) check: Check,
@@ -82,7 +82,8 @@ impl Sources<'_> {
             .unwrap_or_default()
     }
 
-    /// Whether the address leads to the user's own DNS server, as any Service's does to its endpoints. A probe goes there too.
+    /// Returns whether the address belongs to a Service that selects the user's own DNS pods. Queries, including probes, then go to its
+    /// endpoints.
     fn is_replaced(&self, address: IpAddr) -> bool {
         let selects_pods = |state: &ServiceState| {
             let service = state.service_of_cluster_ip(address);
@@ -108,7 +109,7 @@ pub(crate) struct Supervisor {
     listeners: Vec<Listener>,
     custom: watch::Sender<Files>,
     saved_custom: Checkpoint,
-    /// Those addresses of which something is wrong.
+    /// The addresses at which the cluster DNS is currently failing.
     failing: Mutex<BTreeSet<SocketAddr>>,
 }
 
@@ -117,13 +118,13 @@ struct Listener {
     sockets: Sockets,
     /// Where the UDP socket is bound.
     address: SocketAddr,
-    /// The processes of former agents that serve the sockets.
+    /// The DNS processes of previous agents that still serve the sockets.
     former: Mutex<Vec<Process>>,
 }
 
 impl Supervisor {
-    /// Takes the sockets of the processes that a former agent left, or opens them. The addresses may become this node's later.
-    /// With `leave_port`, sockets at port 53 are replaced by others.
+    /// Takes over the sockets of the DNS processes that a previous agent left, or opens new sockets. The node may get the addresses only
+    /// later. With `leave_port`, sockets on port 53 are replaced by sockets on other ports.
     pub(crate) async fn open(config: DnsConfig, leave_port: bool) -> Result<Supervisor, DnsError> {
         let zone = zone(&config.cluster_domain)?;
         let (mut others, mut inherited) = (process::find(&config.agent_dir), Vec::new());
@@ -166,13 +167,13 @@ impl Supervisor {
         })
     }
 
-    /// Each address with its ports for UDP and TCP. Where another program has the usual one, they are others.
+    /// Returns each address with its UDP and TCP ports. These differ from the usual port if another program uses it.
     pub(crate) fn ports(&self) -> impl Iterator<Item = (IpAddr, (u16, u16))> {
         let listeners = self.listeners.iter();
         listeners.filter_map(|one| Some((one.address.ip(), one.sockets.ports().ok()?)))
     }
 
-    /// Runs for ever; the processes stay when this is dropped.
+    /// Supervises the DNS processes forever. They keep running when this future is dropped.
     pub(crate) async fn run(&self, sources: &Sources<'_>) {
         let (client, own) = (sources.client.clone(), &self.config.addresses);
         let each = self
@@ -245,7 +246,7 @@ impl Supervisor {
         Err(ended)
     }
 
-    /// Reports each probe, and returns when the process is silent.
+    /// Probes the DNS process repeatedly and reports each result. Returns when the process stops responding.
     async fn probe(&self, address: SocketAddr, sources: &Sources<'_>) -> ProbeError {
         // At a first start the address comes a moment later.
         let begun = Instant::now();
@@ -277,7 +278,7 @@ impl Supervisor {
         }
     }
 
-    /// Sends all that is known, then every change.
+    /// Sends the full current state to a DNS process, and then every change.
     async fn feed(&self, to: OwnedWriteHalf, sources: &Sources<'_>) -> std::io::Result<()> {
         let (mut feed, services) = (Feed::new(to), sources.services);
         let (mut progress, mut custom) = (services.progress(), self.custom.subscribe());
@@ -318,7 +319,7 @@ impl Supervisor {
     }
 }
 
-/// What a process says.
+/// A reader of the lines that a DNS process sends to the agent.
 struct Log {
     lines: tokio::io::Lines<BufReader<OwnedReadHalf>>,
     last_words: String,

@@ -1,7 +1,7 @@
 //! What is done with the bytes of a message without decoding it, or when it cannot be decoded. Pure.
 
 const HEADER_BYTES: usize = 12;
-/// Bits of the header's third byte.
+/// The bit in the third byte of the DNS header that marks a response.
 const RESPONSE: u8 = 0x80;
 const TRUNCATED: u8 = 0x02;
 const OPCODE_AND_RECURSION: u8 = 0x79;
@@ -76,7 +76,7 @@ pub(super) fn without_options(query: &[u8]) -> Option<Vec<u8>> {
     (record[..3] == [0, 0, 41] && is_whole).then(|| [&query[..start + 9], &[0, 0]].concat())
 }
 
-/// The response to a query that cannot be decoded (RFC 1035, 4.1.1); none to what is no query.
+/// Returns the FORMERR response to a query that cannot be decoded (RFC 1035, 4.1.1), or `None` if the message is not a query.
 pub(super) fn format_error(query: &[u8]) -> Option<Vec<u8>> {
     let header = query
         .first_chunk::<HEADER_BYTES>()

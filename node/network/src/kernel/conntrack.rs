@@ -1,7 +1,7 @@
-//! Deletes connection-tracking entries of UDP flows whose endpoint is gone, and those of former pods, over netlink.
+//! Deletes, over netlink, the conntrack entries of UDP flows whose endpoint is gone, and those of former pods.
 //!
-//! A UDP client that keeps its port would be sent to the removed endpoint for as long as it talks: its entry never
-//! expires. TCP needs no help, its connections break by themselves. It must not know Services.
+//! A UDP client that keeps its port would be sent to the removed endpoint for as long as it keeps sending, because its entry never expires.
+//! TCP connections break by themselves and need no cleanup. This module must not know Services.
 //!
 //! Upstream: `pkg/proxy/conntrack`.
 
@@ -14,7 +14,7 @@ use crate::family::IpFamily;
 
 /// `NETLINK_NETFILTER`
 pub(super) const NETLINK_NETFILTER: isize = 12;
-/// Messages of connection tracking: subsystem 1, message 0 (new), 1 (get), 2 (delete).
+/// The netlink message type of a new conntrack entry. Conntrack is subsystem 1, with the messages 0 (new), 1 (get) and 2 (delete).
 const CT_NEW: u16 = 0x100;
 const CT_GET: u16 = 0x101;
 const CT_DELETE: u16 = 0x102;
@@ -23,10 +23,10 @@ const NLMSG_DONE: u16 = 3;
 pub(super) const NLM_F_REQUEST: u16 = 1;
 const NLM_F_ACK: u16 = 4;
 const NLM_F_DUMP: u16 = 0x300;
-/// Attributes of an entry.
+/// The attribute of a conntrack entry that holds its original tuple.
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
-/// Attributes of a tuple.
+/// The attribute of a conntrack tuple that holds its IP addresses.
 const CTA_TUPLE_IP: u16 = 1;
 const CTA_TUPLE_PROTO: u16 = 2;
 const IPPROTO_UDP: u8 = 17;
@@ -40,7 +40,7 @@ const MAX_DELETED: usize = 100_000;
 /// A UDP flow as connection tracking sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Flow {
-    /// What the client addressed: a Service.
+    /// The address that the client sent to, which is a Service's.
     pub(crate) destination: SocketAddr,
     /// The source of replies: an endpoint.
     pub(crate) endpoint: SocketAddr,
@@ -61,7 +61,7 @@ pub(crate) fn set_tcp_timeouts() {
     }
 }
 
-/// Deletes the UDP flows that `stale` picks; gives their number. It blocks while the kernel lists its entries.
+/// Deletes the UDP flows for which `stale` is true, and returns their number. Blocks while the kernel lists its entries.
 pub(crate) fn delete_udp_flows(
     family: IpFamily,
     stale: impl Fn(&Flow) -> bool,
@@ -72,7 +72,7 @@ pub(crate) fn delete_udp_flows(
     })
 }
 
-/// Deletes the entries of any protocol that have one of these addresses at an end. It blocks likewise.
+/// Deletes the conntrack entries of any protocol that have one of these addresses at either end. Blocks while the kernel lists its entries.
 pub(crate) fn delete_flows_of(addresses: &BTreeSet<IpAddr>) -> std::io::Result<()> {
     let pick = |payload: &[u8]| {
         let entry = payload.get(4..)?;
@@ -86,7 +86,7 @@ pub(crate) fn delete_flows_of(addresses: &BTreeSet<IpAddr>) -> std::io::Result<(
     families.try_for_each(|family| delete(family, pick).map(drop))
 }
 
-/// Deletes the entries of which `pick` gives the original tuple.
+/// Deletes the conntrack entries for which `pick` returns the original tuple.
 fn delete(family: IpFamily, pick: impl Fn(&[u8]) -> Option<Vec<u8>>) -> std::io::Result<usize> {
     let message = |kind, flags, attributes: &[u8]| {
         let mut message = message(kind, flags, attributes);
@@ -191,7 +191,7 @@ pub(super) fn find(bytes: &[u8], kind: u16) -> Option<&[u8]> {
         .map(|(_, value)| value)
 }
 
-/// A UDP entry's flow, and the bytes that name it in a request.
+/// Parses a UDP conntrack entry into its flow and the original tuple that identifies it in a request.
 fn parse_entry(payload: &[u8]) -> Option<(Flow, &[u8])> {
     let entry = payload.get(4..)?;
     let original = find(entry, CTA_TUPLE_ORIG)?;
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn udp_entries_are_read_and_others_left() {
+    fn udp_conntrack_entries_are_parsed_and_others_skipped() {
         let bytes = entry(IPPROTO_UDP);
         let (flow, _) = parse_entry(&bytes).expect("UDP");
         assert_eq!(flow.destination.to_string(), "10.43.0.9:53");
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn several_messages_in_one_datagram() {
+    fn several_netlink_messages_in_one_datagram_are_parsed() {
         let mut bytes = message(CT_NEW, 0, &entry(IPPROTO_UDP)[4..]);
         bytes.extend(message(NLMSG_DONE, 0, &[]));
         let kinds: Vec<u16> = messages(&bytes).map(|(kind, _)| kind).collect();

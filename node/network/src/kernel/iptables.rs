@@ -1,6 +1,6 @@
-//! Runs `iptables` and `iptables-restore`: the rules themselves come from whoever needs them.
+//! Runs `iptables` and `iptables-restore`; the callers provide the rules.
 //!
-//! Where a host has two kinds of iptables, the one that is called `iptables` is the one that others use too.
+//! Where a host has two variants of iptables, the one named `iptables` is used, as other programs do.
 //!
 //! Upstream: `pkg/util/iptables`.
 
@@ -18,10 +18,10 @@ use crate::error::NetworkError;
 use crate::family::IpFamily;
 use crate::report::POLL_PERIOD;
 
-/// How long others may hold the lock of the tables, in seconds.
+/// The flag that sets how many seconds to wait for another program to release the iptables lock.
 const WAIT_FLAG: &str = "--wait=5";
 
-/// The programs of a family: for one rule, to restore, to save.
+/// Returns the iptables programs of an IP family: the one for single rules, the restore program and the save program.
 fn programs(family: IpFamily) -> [&'static str; 3] {
     match family {
         IpFamily::V4 => ["iptables", "iptables-restore", "iptables-save"],
@@ -78,11 +78,11 @@ pub(crate) async fn save_table(family: IpFamily, table: &str) -> Result<String, 
     checked(run(programs(family)[2], ["-t", table], "").await?)
 }
 
-/// Where a rule is put among those of others.
+/// The position at which a rule is inserted among other programs' rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RulePosition {
     First,
-    /// Behind so many rules.
+    /// After this number of rules.
     Behind(usize),
     Last,
 }
@@ -103,17 +103,17 @@ async fn change(
     .await
 }
 
-/// Whether a chain of others has a rule, given as table, chain and rule.
+/// Returns whether a chain that Xebec does not own has a rule, given as table, chain and rule.
 async fn has(family: IpFamily, rule: [&str; 3]) -> Result<bool, NetworkError> {
     Ok(change(family, "-C", rule).await?.status.success())
 }
 
-/// Says when rules should be compared again. iptables on nftables sends notifications; legacy iptables is polled.
+/// Signals when the iptables rules should be compared again. iptables on nftables sends notifications; legacy iptables is polled.
 pub(crate) struct RuleWatch {
     tables: TableWatch,
     timer: Interval,
     installed: bool,
-    /// Something has changed, and waits for the timer: with many Services a comparison is too dear for every change.
+    /// Whether a change was seen and is waiting for the timer. With many Services, a comparison after every change is too expensive.
     seen: bool,
     due: bool,
 }
@@ -157,7 +157,7 @@ fn has_legacy_tables() -> bool {
     })
 }
 
-/// What `iptables-save` shows: the rules of each chain, by table and chain.
+/// The parsed output of `iptables-save`: the rules of each chain, keyed by table and chain.
 #[derive(Debug, Default)]
 pub(crate) struct Saved<'a>(BTreeMap<(&'a str, &'a str), Vec<&'a str>>);
 
@@ -181,19 +181,19 @@ impl<'a> Saved<'a> {
         chains.get(&(table, chain)).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether a chain of others has a rule, given as table, chain and rule.
+    /// Returns whether a chain that Xebec does not own has a rule, given as table, chain and rule.
     pub(crate) fn has(&self, rule: [&str; 3]) -> bool {
         self.position(rule).is_some()
     }
 
-    /// How many rules come before it.
+    /// Returns the index of a rule in its chain, or `None` if it is missing.
     pub(crate) fn position(&self, [table, chain, rule]: [&str; 3]) -> Option<usize> {
         let mut found = self.rules(table, chain).iter();
         found.position(|found| found.replace('"', "") == rule)
     }
 
-    /// How many rules of a chain of the table `filter` come before the first that drops or rejects all that is left, by itself or in the
-    /// chain that it jumps to. The kernel allows no loops.
+    /// Returns the index of the first rule in a `filter` chain that drops or rejects all remaining packets, directly or in the chain that
+    /// it jumps to. The kernel allows no loops of chains.
     pub(crate) fn catch_all(&self, chain: &str) -> Option<usize> {
         self.rules("filter", chain)
             .iter()
@@ -233,7 +233,7 @@ pub fn iptables_drops_input(saved: &str) -> bool {
     saved.contains(":INPUT DROP") || Saved::parse(saved).catch_all("INPUT").is_some()
 }
 
-/// Puts a rule into a chain of others, unless it is there.
+/// Inserts a rule into a chain that Xebec does not own, unless it is already there.
 pub(crate) async fn ensure(
     family: IpFamily,
     rule: [&str; 3],
@@ -251,7 +251,7 @@ pub(crate) async fn ensure(
     checked(change(family, verb, [table, chain, &text]).await?).map(drop)
 }
 
-/// Removes a rule from a chain of others, if it is there.
+/// Removes a rule from a chain that Xebec does not own, if it is there.
 pub(crate) async fn remove(family: IpFamily, rule: [&str; 3]) -> Result<(), NetworkError> {
     if has(family, rule).await? {
         checked(change(family, "-D", rule).await?)?;

@@ -6,7 +6,7 @@ use rtnetlink::{LinkBridge, LinkVeth, LinkVxlan};
 use super::{netlink, nft};
 use crate::error::NetworkError;
 
-/// A module of the kernel, and rules that need it.
+/// Kernel modules, each with rules that need it.
 const RULES: [(&str, &str); 7] = [
     (
         "nf_tables",

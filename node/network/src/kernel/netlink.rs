@@ -47,7 +47,7 @@ pub(crate) struct Route {
     pub(crate) device: Option<u32>,
     pub(crate) protocol: RouteProtocol,
     pub(crate) metric: u32,
-    /// Where it is not that of the device.
+    /// The route's MTU, if it differs from the device's.
     pub(crate) mtu: Option<u32>,
 }
 
@@ -56,7 +56,7 @@ pub(crate) struct Route {
 pub(crate) struct Observed {
     pub(crate) links: Vec<Link>,
     pub(crate) addresses: Vec<Address>,
-    /// Those of the main table.
+    /// The routes of the main routing table.
     pub(crate) routes: Vec<Route>,
 }
 
@@ -209,7 +209,7 @@ pub(crate) async fn route_to(handle: &Handle, address: IpAddr) -> Option<Route> 
     route(&found.ok()??)
 }
 
-/// Names a step for the error.
+/// Returns a function that wraps a netlink error with the action that failed.
 pub(crate) fn step(action: impl Into<String>) -> impl FnOnce(Error) -> NetworkError {
     let action = action.into();
     move |source| NetworkError::Netlink { action, source }

@@ -1,8 +1,8 @@
-//! The directory in which the runtime names pods' network namespaces, made ready as `ip netns` does it.
+//! Prepares the directory in which the runtime names pods' network namespaces, as `ip netns` does.
 //!
-//! The first `ip netns add` of a machine mounts `/run/netns` over itself. Where `/run` is not shared, the names of running pods are then
-//! mounted twice, one hidden below the other: the runtime unmounts one, cannot remove the file ("Device or resource busy"), and such a
-//! pod never ends. With that mount made before the first pod nothing is left for `ip netns` to do.
+//! The first `ip netns add` on a machine mounts `/run/netns` over itself. Where `/run` is not shared, the namespaces of running pods are
+//! then mounted twice, one hidden below the other. The runtime unmounts one, cannot remove the file ("Device or resource busy"), and the
+//! pod never terminates. If that mount is made before the first pod starts, `ip netns` has nothing left to do.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -12,12 +12,12 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use crate::error::NetworkError;
 
-/// Where `ip netns` and container runtimes keep them.
+/// The directory in which `ip netns` and container runtimes keep named network namespaces.
 pub const DIRECTORY: &str = "/run/netns";
-/// Where the mount stands while what it hides is cleared away, beside the directory.
+/// The temporary mount point, beside the namespace directory, to which its mount is moved while the mounts that it hides are removed.
 const ASIDE: &str = ".xebec-netns";
 
-/// Makes the machine's directory ready; also frees the names that an earlier `ip netns add` has hidden.
+/// Prepares the machine's directory of network namespaces, and frees the names that an earlier `ip netns add` has hidden.
 pub fn prepare() -> Result<(), NetworkError> {
     prepare_at(Path::new(DIRECTORY))
 }
@@ -69,7 +69,7 @@ fn relocate(from: &Path, to: &Path) -> Result<(), NetworkError> {
     call(from, || mount(Some(from), to, NONE, MsFlags::MS_MOVE, NONE))
 }
 
-/// A line of the kernel's table.
+/// An entry of the kernel's mount table.
 struct Mount {
     id: String,
     parent: String,
@@ -98,7 +98,7 @@ fn parse(table: &str) -> Vec<Mount> {
     table.lines().filter_map(one).collect()
 }
 
-/// The mount that one sees at a path, if one begins there. The table alone does not say which are covered by others.
+/// Returns the visible mount whose mount point is `path`, if any. The mount table alone does not say which mounts are covered by others.
 fn top<'a>(mounts: &'a [Mount], path: &Path) -> Option<&'a Mount> {
     let directory = File::open(path).ok()?;
     let about = format!("/proc/thread-self/fdinfo/{}", directory.as_raw_fd());
@@ -108,7 +108,8 @@ fn top<'a>(mounts: &'a [Mount], path: &Path) -> Option<&'a Mount> {
     seen.filter(|m| m.point == path)
 }
 
-/// Names below the directory that its own mount hides. Under a shared parent they come and go with those above.
+/// Returns the mounted namespace files in `directory` that the directory's own mount hides. Under a shared parent mount it returns none,
+/// since they are mounted and unmounted with the visible ones.
 fn hidden(mounts: &[Mount], directory: &Path) -> Vec<PathBuf> {
     let Some(top) = top(mounts, directory) else {
         return Vec::new();
@@ -131,7 +132,7 @@ mod tests {
     use super::*;
     use crate::testbed::missing;
 
-    /// What a runtime does for a pod: a file, and a namespace mounted on it.
+    /// Creates a named network namespace as a runtime does for a pod: a file with a namespace mounted on it.
     fn name(name: &str) -> PathBuf {
         let path = Path::new(DIRECTORY).join(name);
         std::fs::write(&path, "").expect("a file");
@@ -140,7 +141,7 @@ mod tests {
         path
     }
 
-    /// And when the pod ends.
+    /// Removes a named network namespace, as a runtime does when the pod ends.
     fn release(path: &Path) -> std::io::Result<()> {
         umount2(path, MntFlags::MNT_DETACH)?;
         std::fs::remove_file(path)
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_end_whatever_ip_netns_does() {
+    fn pod_namespaces_can_be_removed_regardless_of_ip_netns() {
         for propagation in [MsFlags::MS_PRIVATE, MsFlags::MS_SHARED] {
             for test in [prepared_first, after_the_harm, with_running_pods] {
                 with_run(propagation, test);

@@ -11,7 +11,7 @@ use super::program::{complaint, feed};
 use super::ruleset::Ruleset;
 use crate::error::NetworkError;
 
-/// Whether a chain of a table (`FAMILY NAME`) exists and has rules that `part` occurs in.
+/// Returns whether a chain of a table (`FAMILY NAME`) exists and has a rule that contains the text `part`.
 pub(crate) async fn has_rules(table: &str, chain: &str, part: &str) -> bool {
     list(&format!("chain {table} {chain}")).await.contains(part)
 }
@@ -49,7 +49,7 @@ pub(crate) async fn counters(table: &str) -> Vec<(String, u64)> {
     counters.collect()
 }
 
-/// What `nft list` prints, without the elements of sets; nothing if it fails.
+/// Returns the output of `nft list` without the elements of sets, or an empty string if it fails.
 async fn list(what: &str) -> String {
     let Some(program) = find_program("nft") else {
         return String::new();

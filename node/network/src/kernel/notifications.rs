@@ -1,6 +1,6 @@
-//! The kernel's notifications over netlink, and a watch for those about devices, addresses and routes.
+//! The kernel's netlink notifications, and a watch for those about devices, addresses and routes.
 //!
-//! They only say when to compare: nothing is believed from them. It must not know what is compared.
+//! Notifications only trigger a comparison; their content is never trusted as state. This module must not know what is compared.
 
 use std::time::Duration;
 
@@ -13,22 +13,22 @@ use super::conntrack::{find, messages};
 use super::netlink::socket_error;
 use crate::error::NetworkError;
 
-/// How many bytes may wait in the kernel. Writing the rules of thousands of Services makes that many.
+/// The size of the socket's receive buffer. Writing the rules of thousands of Services produces this many bytes of notifications.
 const BUFFER_BYTES: usize = 16 << 20;
 /// The longest time between two comparisons, for what the kernel changes without a notification.
 const RESYNC_PERIOD: Duration = Duration::from_secs(30);
-/// Changes come in bursts: the comparison waits this long after the first.
+/// The delay between the first change and the comparison, since changes come in bursts.
 const DEBOUNCE: Duration = Duration::from_millis(200);
-/// The same for the changes that every pod's start and end make. A comparison lists all devices, so it costs more with each pod.
+/// The debounce delay for the changes that every pod's start and end cause. A comparison lists all devices, so it costs more with each pod.
 const POD_DEBOUNCE: Duration = Duration::from_secs(3);
 /// The attribute of a netconf message with the device's index, which is negative for `all` and `default`.
 const NETCONFA_IFINDEX: u16 = 1;
 const RTM_DELNETCONF: u16 = libc::RTM_NEWNETCONF + 1;
 
-/// A socket that is a member of multicast groups.
+/// A netlink socket that receives the kernel's notifications from multicast groups.
 pub(crate) struct Notifications(TokioSocket);
 
-/// A datagram; none where notifications were lost, because more came than the socket holds.
+/// A received datagram, or `None` if notifications were lost because the socket's buffer overflowed.
 pub(crate) type Received = Option<Vec<u8>>;
 
 impl Notifications {
@@ -50,7 +50,7 @@ impl Notifications {
         self.0.recv_from_full().await.ok().map(|(bytes, _)| bytes)
     }
 
-    /// The next one, if it is there already.
+    /// Returns the next notification if one is already queued.
     pub(crate) fn waiting(&mut self) -> Option<Received> {
         match self.0.socket_ref().recv_from_full() {
             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => None,
@@ -59,10 +59,10 @@ impl Notifications {
     }
 }
 
-/// Says when devices, addresses or routes should be compared again.
+/// Signals when the kernel's devices, addresses or routes should be compared with the desired state again.
 pub(crate) struct LinkWatch {
     notifications: Notifications,
-    /// The devices whose neighbour and FDB entries count too; those of others change all the time.
+    /// The devices whose neighbour and FDB changes also trigger a comparison. The entries of other devices change all the time.
     pub(crate) neighbours_of: Vec<u32>,
     due: Instant,
 }
@@ -100,7 +100,7 @@ impl LinkWatch {
         self.due = Instant::now() + RESYNC_PERIOD;
     }
 
-    /// None if the datagram calls for no comparison.
+    /// Returns how long to wait before the comparison that a datagram calls for, or `None` if it calls for none.
     fn wait_after(&self, received: Received) -> Option<Duration> {
         let Some(bytes) = received else {
             return Some(DEBOUNCE);
@@ -150,7 +150,7 @@ fn debounce((kind, payload): (u16, &[u8])) -> Duration {
     }
 }
 
-/// CNI plugins name a pod's device `veth` and eight hexadecimal digits.
+/// Returns whether a device name is `veth` and eight hexadecimal digits, as CNI plugins name a pod's device.
 fn is_named_by_cni(name: &[u8]) -> bool {
     matches!(name.strip_prefix(b"veth"), Some([digits @ .., 0]) if digits.len() == 8 && digits.iter().all(u8::is_ascii_hexdigit))
 }
@@ -161,7 +161,7 @@ mod tests {
     use crate::testbed::{self, Namespace};
 
     #[test]
-    fn only_the_changes_that_pods_make_wait_longer() {
+    fn only_link_changes_of_pods_get_the_longer_debounce() {
         if let Some(reason) = testbed::missing(&["ip"]) {
             return testbed_core::skip::because(&reason);
         }

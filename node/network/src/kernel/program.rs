@@ -9,12 +9,13 @@ use node_io::truncate;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-/// How much of a complaint is passed on, in bytes: some programs quote all that they were given.
+/// The maximum length in bytes of a program's error message that is passed on. Some programs quote their whole input.
 const MAX_REASON_BYTES: usize = 600;
-/// A program that takes longer is killed. All rules of a large cluster may take a minute.
+/// The timeout after which a program is killed. Loading all rules of a large cluster may take a minute.
 const EXEC_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Runs a command with `input`. Says whether it took all of that, and how it ended.
+/// Runs a command with `input` on its standard input. Returns whether the whole input was written, and the command's output and exit
+/// status.
 pub(crate) async fn feed(
     command: &mut Command,
     input: &str,
@@ -36,7 +37,7 @@ pub(crate) async fn feed(
     Ok((written, output?))
 }
 
-/// What a program complained of, in one line.
+/// Returns a program's error message as one line.
 pub(crate) fn complaint(output: &Output) -> String {
     let text = String::from_utf8_lossy(&output.stderr);
     let mut reason = text.trim().replace('\n', " ");

@@ -1,9 +1,8 @@
-//! A ruleset as data, and the steps that lead from one ruleset to another, each a transaction for `nft`.
+//! A ruleset as data, and the `nft` transactions that change one ruleset into another.
 //!
-//! A transaction is atomic for rules, but a packet that is on its way through them while it takes effect may still
-//! look into a map that belonged to a replaced rule, and find it empty. So a chain never changes: its name says what
-//! is in it, a new one is put beside it, then the elements that lead there are switched, then the old one is removed.
-//! It must not know what the rules mean.
+//! A transaction is atomic for rules, but a packet that is passing through them while it takes effect may still look into a map that
+//! belonged to a replaced rule, and find it empty. So a chain never changes, and its name is derived from its content: a new chain is added
+//! beside it, then the elements that lead there are switched, then the old chain is removed. This module must not know what the rules mean.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -13,10 +12,10 @@ use sha2::{Digest, Sha256};
 /// How many digits of the hash of its rules a chain's name carries.
 const HASH_DIGITS: usize = 10;
 
-/// What a rule or a chain counts in the limits for a namespace, where an element of a set counts 1. That is about the ratio of
-/// the memory that `nft` needs for them.
+/// The cost of a rule or a chain in the per-namespace limits, where an element of a set costs 1. That is about the ratio of the memory that
+/// `nft` needs for them.
 pub(crate) const RULE_COST: usize = 8;
-/// The same for a named set. The time that the kernel takes to load sets grows with the square of their number.
+/// The cost of a named set in the per-namespace limits. The time that the kernel takes to load sets grows with the square of their number.
 pub(crate) const SET_COST: usize = 64;
 
 /// A set or map. Its specification never changes under one name.
@@ -24,9 +23,9 @@ pub(crate) const SET_COST: usize = 64;
 pub(crate) struct Set {
     /// `set` or `map`; or `counter`, which has no elements.
     pub(crate) kind: &'static str,
-    /// `type …; flags …;`
+    /// The set's declaration in `nft` syntax: `type …; flags …;`.
     pub(crate) specification: String,
-    /// Key to value; sets have no values. Filled by packets and not by us where `flags dynamic` is given.
+    /// The elements, from key to value; sets have no values. With `flags dynamic`, packets add the elements and the agent does not.
     pub(crate) elements: BTreeMap<String, String>,
 }
 
@@ -39,7 +38,7 @@ impl Set {
 /// A chain. Whether and where it is hooked never changes under one name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Chain {
-    /// `type … hook … priority …; policy …;` or nothing.
+    /// The hook declaration of a base chain (`type … hook … priority …; policy …;`), or empty for a regular chain.
     pub(crate) hook: String,
     pub(crate) rules: Vec<String>,
 }
@@ -59,7 +58,7 @@ pub(crate) struct Edit {
 }
 
 impl Ruleset {
-    /// Adds what it lacks: chains, sets, and the elements of the sets that `with_elements` picks.
+    /// Adds the chains and sets of `from` that this ruleset lacks, and the elements of the sets for which `with_elements` is true.
     pub(crate) fn extend(&mut self, from: &Ruleset, with_elements: impl Fn(&str) -> bool) {
         for (name, chain) in &from.chains {
             let entry = self.chains.entry(name.clone());
@@ -90,13 +89,13 @@ impl Ruleset {
         set.elements.entry(key).or_insert(value);
     }
 
-    /// A chain that is there as long as the table is.
+    /// Adds a chain with a fixed name, which exists as long as the table does.
     pub(crate) fn fixed_chain(&mut self, name: &str, rules: Vec<String>) {
         let hook = String::new();
         self.chains.insert(name.to_owned(), Chain { hook, rules });
     }
 
-    /// A chain that comes and goes. Gives its whole name, which is another one for other rules.
+    /// Adds a chain whose name depends on its rules, and returns its full name. Different rules give a different name.
     pub(crate) fn chain(&mut self, name: &str, rules: Vec<String>) -> String {
         let mut hash = hex::encode(Sha256::digest(rules.join("\n")));
         hash.truncate(HASH_DIGITS);
@@ -116,16 +115,18 @@ impl Ruleset {
     }
 }
 
-/// The whole table as a replacement of whatever was there, in one transaction.
+/// Returns one transaction that replaces the whole table with `new`.
 pub(crate) fn full(table: &str, new: &Ruleset) -> String {
     let mut out = format!("add table {table}\ndelete table {table}\nadd table {table}\n");
     out.extend(difference(table, &Ruleset::default(), new));
     out
 }
 
-/// The same in two transactions, but the sets that packets fill keep their elements. `present` has the names of what the table holds.
+/// Returns two transactions that replace the whole table but keep the elements of dynamic sets. `present` has the names of what the table
+/// holds.
 ///
-/// What is stale goes in the second one: some kernels count the references of flushed rules until their transaction has ended.
+/// Stale objects are deleted in the second transaction, because some kernels count the references of flushed rules until their transaction
+/// has ended.
 pub(crate) fn full_keeping_dynamic_sets(
     table: &str,
     present: &Ruleset,
@@ -153,12 +154,13 @@ pub(crate) fn difference(table: &str, old: &Ruleset, new: &Ruleset) -> Vec<Strin
     steps.filter(|step| !step.is_empty()).collect()
 }
 
-/// The same with the empty ones, so that several tables can take each step together.
+/// Returns the add, switch and remove transactions from `old` to `new`, including empty ones, so that several tables can take each step
+/// together.
 pub(crate) fn steps(table: &str, old: &Ruleset, new: &Ruleset) -> [String; 3] {
     [add, switch, remove].map(|step| step(table, old, new))
 }
 
-/// What is new, with nothing leading there yet.
+/// Returns the transaction that adds the new sets and chains, which nothing refers to yet.
 fn add(table: &str, old: &Ruleset, new: &Ruleset) -> String {
     let mut out = String::new();
     declare(&mut out, table, old, new);
@@ -172,7 +174,7 @@ fn add(table: &str, old: &Ruleset, new: &Ruleset) -> String {
     out
 }
 
-/// Elements, and the fixed chains that changed.
+/// Returns the transaction that updates the set elements and the fixed chains that changed.
 fn switch(table: &str, old: &Ruleset, new: &Ruleset) -> String {
     let mut out = String::new();
     for (name, chain) in &new.chains {
@@ -208,7 +210,7 @@ fn switch(table: &str, old: &Ruleset, new: &Ruleset) -> String {
     out
 }
 
-/// What nothing leads to any more.
+/// Returns the transaction that deletes the chains and sets that nothing refers to any more.
 fn remove(table: &str, old: &Ruleset, new: &Ruleset) -> String {
     let mut out = String::new();
     let chains = || {
@@ -316,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn only_changes_are_written() {
+    fn ruleset_difference_contains_only_the_changes() {
         let one = ruleset(&[("a", "10.42.0.1")]);
         check(
             &Ruleset::default(),

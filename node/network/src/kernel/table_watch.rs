@@ -1,7 +1,7 @@
-//! Counts the nftables transactions that change some tables, from the kernel's notifications.
+//! Counts the nftables transactions that change certain tables, from the kernel's notifications.
 //!
-//! Whoever counts more than it has made knows that somebody else changed its table, be it by `nft flush ruleset` or by one
-//! element. It must not know what the tables hold.
+//! If the count exceeds the caller's own transactions, another program has changed the table, whether by `nft flush ruleset` or by one
+//! element. This module must not know what the tables hold.
 
 use rtnetlink::sys::{Socket, SocketAddr};
 
@@ -11,13 +11,13 @@ use crate::error::NetworkError;
 
 /// The multicast group of changes to nftables.
 const NFNLGRP_NFTABLES: u32 = 7;
-/// Subsystem 10 (nftables): the end of a transaction with its generation id, and the request for that id.
+/// The message type of subsystem 10 (nftables) that ends a transaction and carries its generation id. `NFT_MSG_GETGEN` requests that id.
 const NFT_MSG_NEWGEN: u16 = 0x0a0f;
 const NFT_MSG_GETGEN: u16 = 0x0a10;
-/// Holds the id in a message about a generation, and the table's name in every other.
+/// The first netlink attribute. It holds the generation id in a generation message, and the table's name in every other message.
 const FIRST_ATTRIBUTE: u16 = 1;
 
-/// Watches the tables of some names, in all families.
+/// Watches the nftables tables with the given names, in all families.
 pub(crate) struct TableWatch {
     notifications: Notifications,
     tables: &'static [&'static str],
@@ -39,7 +39,7 @@ impl TableWatch {
         })
     }
 
-    /// Waits until [`Self::take`] has something. Cancel safe.
+    /// Waits until [`Self::take`] would return a non-zero count. Cancel safe.
     pub(crate) async fn changed(&mut self) {
         while self.count == 0 {
             let received = self.notifications.next().await;
@@ -47,7 +47,8 @@ impl TableWatch {
         }
     }
 
-    /// How many transactions have changed the tables since the last call. One whose notifications were lost counts.
+    /// Returns how many transactions have changed the tables since the last call. A transaction whose notifications were lost is counted
+    /// too.
     pub(crate) fn take(&mut self) -> u32 {
         if let Some(received) = self.notifications.waiting() {
             self.read(received);
@@ -60,7 +61,7 @@ impl TableWatch {
         self.count = self.take().saturating_sub(own);
     }
 
-    /// Reads `first` and all that waits behind it.
+    /// Processes the notification `first` and all that are queued behind it.
     fn read(&mut self, first: Received) {
         let (mut next, mut lost) = (Some(first), false);
         while let Some(received) = next {

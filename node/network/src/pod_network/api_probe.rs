@@ -23,7 +23,7 @@ use crate::error::NetworkError;
 use crate::family::IpFamily;
 use crate::kernel::netlink::{Address, Observed, connect, step};
 
-/// The host's end of the link. It goes with the namespace, and so with the agent's process.
+/// The name of the host's end of the probe's link. It is removed with the namespace, and so when the agent's process ends.
 pub(super) const DEVICE: &str = "xebec-probe";
 const INNER_DEVICE: &str = "eth0";
 const HTTPS_PORT: u16 = 443;
@@ -31,12 +31,12 @@ const PERIOD: Duration = Duration::from_secs(20);
 /// The pause before the first probe, and after one that failed.
 const RETRY: Duration = Duration::from_secs(2);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A single probe may go to a master that has just died.
+/// The number of failed probes after which the check fails. A single probe may go to a master that has just died.
 const FAILURE_THRESHOLD: u32 = 5;
 /// The number of connections in each probe after a failure. A firewall may block only one of several masters: the node's own.
 const CONNECTIONS_AFTER_FAILURE: u32 = 12;
 
-/// Runs for ever. `on_failure` gets the cause and the fix when the check begins to fail.
+/// Probes the API from the pod network forever. `on_failure` gets the cause and the fix when the check begins to fail.
 pub(crate) async fn run(config: &NetworkConfig, check: &Check, on_failure: impl Fn(String)) {
     check.pass();
     let Some((index, subnet, target)) = target(config) else {
@@ -86,7 +86,8 @@ pub(crate) async fn run(config: &NetworkConfig, check: &Check, on_failure: impl 
     }
 }
 
-/// The Service `kubernetes` has the first address of the first range. The index is that of its family among the podCIDRs.
+/// Returns the probe's target: the index of its IP family among the podCIDRs, that subnet, and the address of the Service `kubernetes`,
+/// which is the first address of the first Service range.
 fn target(config: &NetworkConfig) -> Option<(usize, Subnet, SocketAddr)> {
     let address = nth_address(*config.service_cidrs.first()?, 1);
     let mut subnets = Plan::new(config).ok()?.subnets.into_iter().enumerate();
@@ -111,7 +112,8 @@ async fn connect_all(sockets: Vec<TcpSocket>, target: SocketAddr) -> io::Result<
     Ok(())
 }
 
-/// The outer error says that nothing was sent.
+/// Makes one connection attempt from `source` to `target`. The outer error means that nothing was sent; the inner result is that of the
+/// connection.
 async fn probe(
     sandbox: &mut Option<Sandbox>,
     subnet: &Subnet,
@@ -194,7 +196,7 @@ impl Sandbox {
         })
     }
 
-    /// Also after somebody has replaced the bridge.
+    /// Attaches the sandbox's link to the bridge if necessary, also after another program has replaced the bridge.
     async fn attach(&self) -> Result<(), NetworkError> {
         let action = "attach the probe of the pod network";
         let observed = Observed::read(&self.host).await?;
@@ -215,7 +217,7 @@ impl Sandbox {
     }
 }
 
-/// Sockets stay in the namespace in which they were opened.
+/// Runs `open` inside a network namespace. Sockets stay in the namespace in which they were opened.
 fn inside<T: Send>(namespace: &File, open: impl FnOnce() -> T + Send) -> Result<T, NetworkError> {
     let runtime = tokio::runtime::Handle::current();
     on_thread(|| {
@@ -225,7 +227,7 @@ fn inside<T: Send>(namespace: &File, open: impl FnOnce() -> T + Send) -> Result<
     })
 }
 
-/// On a thread that ends afterwards, so that no other work ever runs in the namespace.
+/// Runs `work` on a thread that ends afterwards, so that no other work ever runs in a namespace that it enters.
 fn on_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> Result<T, NetworkError> {
     let outcome = std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().spawn_scoped(scope, work)?;

@@ -21,15 +21,15 @@ use crate::kernel::netlink::{Address, Link, Observed, step};
 const DEFAULT_MTU: u32 = 1500;
 /// Below this MTU the kernel takes IPv6 off a device.
 const MIN_IPV6_MTU: u32 = 1280;
-/// The metric of the route that the kernel makes for an IPv6 address.
+/// The metric of the route that the kernel creates for an IPv6 address.
 const IPV6_SUBNET_METRIC: u32 = 256;
-/// How the CNI plugin's names for the host's end of a pod's link begin.
+/// The prefix of the names that the CNI plugin gives the host's end of a pod's link.
 const POD_DEVICE: &str = "veth";
 
-/// The MTU that suits pods, unless the link to other nodes is missing.
+/// A function that returns the MTU for pods, or `None` if the link to other nodes is missing.
 pub(crate) type PodMtu<'a> = &'a (dyn Fn(&Observed) -> Option<u32> + Sync);
 
-/// One difference between the kernel and the plan, as the change that ends it.
+/// A change that removes one difference between the kernel's state and the plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Repair {
     Mac,
@@ -60,8 +60,8 @@ impl Repair {
     }
 }
 
-/// Brings up the bridge with its addresses, routes and ports. Gives the MTU for pods, which stays `last_mtu` while `pod_mtu` knows
-/// none.
+/// Brings up the bridge with its addresses, routes and ports. Returns the MTU for pods, which stays `last_mtu` while `pod_mtu` returns
+/// `None`.
 pub(super) async fn reconcile(
     handle: &Handle,
     plan: &Plan,
@@ -118,7 +118,8 @@ pub(super) async fn reconcile(
     outcome
 }
 
-/// What differs, in the order in which it can be changed. `recorded` names the devices of pods.
+/// Returns the changes that bring the kernel's state to the plan, in the order in which they can be applied. `recorded` names the devices
+/// of pods.
 fn repairs(
     plan: &Plan,
     mtu: u32,

@@ -11,14 +11,15 @@ use crate::family::IpFamily;
 use crate::kernel::netlink::{Observed, connect, step};
 use crate::routes;
 
-/// May be repeated.
+/// Removes the pod network from the machine. Idempotent.
 pub(crate) async fn remove(agent_dir: &Path, cluster_dns: &[IpAddr]) -> Result<(), NetworkError> {
     let handle = connect()?;
     remove_network(&handle, agent_dir).await?;
     dns_addresses::reconcile(&handle, cluster_dns, false).await
 }
 
-/// For a node whose pod network was turned off. Only once: afterwards the sysctls are another provider's.
+/// Removes the pod network that a node still has after it was turned off. This happens only once, since afterwards the sysctls belong to
+/// another provider.
 pub(super) async fn remove_if_left(agent_dir: &Path) -> Result<(), NetworkError> {
     let path = cni::path(agent_dir);
     if !path.exists() {

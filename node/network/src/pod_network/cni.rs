@@ -1,6 +1,6 @@
-//! The CNI configuration that containerd reads: loopback is containerd's own doing, the rest is written here.
+//! Writes the CNI configuration that containerd reads. containerd sets up the loopback interface itself.
 //!
-//! It must not know the kernel's state.
+//! This module must not know the kernel's state.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -15,18 +15,18 @@ use super::{BRIDGE, cni_conf_dir};
 use crate::error::NetworkError;
 use crate::family::IpFamily;
 
-/// Sorted first, in case other files are there.
+/// The name of the CNI configuration file. It sorts first, in case the directory has other files.
 const FILE_NAME: &str = "10-xebec.conflist";
 /// The network's name: host-local keeps its leases under it.
 const NETWORK_NAME: &str = "xebec";
-/// host-local's directory, in the agent's.
+/// The data directory of the host-local IPAM plugin, inside the agent's directory.
 const IPAM_DIR: &str = "cni";
-/// So many pods can start before host-local hands out the [`spare_address`].
+/// The number of pods that can start before host-local allocates the [`spare_address`].
 const SPARE_MARGIN: usize = 8;
-/// How many addresses of a large range are looked at.
+/// The number of host bits of a large range within which a spare address is searched for.
 const SPARE_SEARCH_BITS: u8 = 10;
 
-/// The configuration without chained plugins. Host ports and masquerade are not CNI's business here: the node has its own rules.
+/// Renders the CNI configuration without chained plugins. The node's own rules, and not CNI, handle host ports and masquerading.
 fn render(plan: &Plan, agent_dir: &Path, mtu: u32) -> Value {
     let subnets = plan.subnets.iter();
     let ranges = subnets
@@ -57,7 +57,7 @@ fn render(plan: &Plan, agent_dir: &Path, mtu: u32) -> Value {
     })
 }
 
-/// The configuration's file.
+/// Returns the path of the CNI configuration file.
 pub(super) fn path(agent_dir: &Path) -> PathBuf {
     cni_conf_dir(agent_dir).join(FILE_NAME)
 }

@@ -1,7 +1,7 @@
-//! The addresses of the cluster DNS, which a node carries while it serves that.
+//! The addresses of the cluster DNS, which a node has while it serves DNS.
 //!
-//! They are on the loopback device: the CNI bridge plugin accepts no second address on the bridge, and a dummy device is not in every
-//! kernel.
+//! They are on the loopback device, because the CNI bridge plugin accepts no second address on the bridge, and not every kernel has dummy
+//! devices.
 
 use std::net::IpAddr;
 
@@ -13,7 +13,8 @@ use crate::kernel::netlink::{Address, addresses, step};
 /// The index of `lo` in every network namespace.
 pub(super) const LOOPBACK: u32 = 1;
 
-/// Adds the addresses if `is_served`, and else removes them: they would keep queries from another server.
+/// Adds the cluster DNS addresses to the loopback device if `is_served`. Otherwise removes them, since they would keep queries from
+/// reaching another server.
 pub(super) async fn reconcile(
     handle: &Handle,
     ips: &[IpAddr],

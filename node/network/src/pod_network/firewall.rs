@@ -1,7 +1,7 @@
-//! Lets pods pass a firewall of the host that drops what it does not know, as Docker and ufw set it up.
+//! Lets pod traffic pass a host firewall that drops by default, as Docker and ufw set it up.
 //!
-//! What our own tables accept can still be dropped in another's: there the pods' traffic must be accepted too. Our rules come last, but
-//! before one that rejects everything, so that those of the host's owner keep the first say. It must not know Services.
+//! What our own tables accept can still be dropped in another table, so the pods' traffic must be accepted there too. Our rules come last,
+//! but before a rule that rejects everything, so that the administrator's rules take precedence. This module must not know Services.
 
 use cluster_settings::ports::PROBES as PROBE_PORT;
 use ipnet::IpNet;
@@ -12,7 +12,7 @@ use crate::error::NetworkError;
 use crate::family::IpFamily;
 use crate::kernel::iptables::{self, RulePosition, Saved};
 
-/// From the host's chains to ours: table, chain, rule.
+/// The jump rules from the host's chains to ours, each as table, chain and rule.
 const JUMPS: [[&str; 3]; 2] = [
     [
         "filter",
@@ -55,8 +55,8 @@ fn chains(subnet: &Subnet) -> [(&'static str, Vec<String>); 2] {
     [("XEBEC-FORWARD", forward), ("XEBEC-INPUT", input)]
 }
 
-/// Accepts pod traffic where the host has iptables; without it nobody else's rules are there. A failure counts only where the host
-/// drops packets.
+/// Adds iptables rules that accept pod traffic. Does nothing if iptables is not installed, since no other program's rules exist then. A
+/// failure is an error only if the host drops packets.
 pub(super) async fn reconcile(subnet: &Subnet) -> Result<(), NetworkError> {
     if !iptables::is_installed(subnet.family) {
         return Ok(());
@@ -85,7 +85,8 @@ pub(super) async fn reconcile(subnet: &Subnet) -> Result<(), NetworkError> {
     Ok(())
 }
 
-/// The jump for input opens the node's ports, so it also moves behind rules that were appended later, as by `ufw enable`.
+/// Returns whether a jump rule is at the right position. The jump in `INPUT` opens the node's ports, so it must also come after rules that
+/// were appended later, as by `ufw enable`.
 fn is_in_place(jump: [&str; 3], saved: &Saved<'_>) -> bool {
     let [table, chain, _] = jump;
     let end = saved

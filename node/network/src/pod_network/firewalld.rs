@@ -1,7 +1,7 @@
-//! Lets pods pass firewalld: the cluster CIDRs become sources of its zone `trusted`.
+//! Lets pod traffic pass firewalld: the cluster CIDRs become sources of its zone `trusted`.
 //!
-//! firewalld may own its table, so it is asked by `firewall-cmd`. Only its runtime configuration is changed, again after each reload;
-//! a CIDR that the host's owner has put into a zone stays there.
+//! firewalld may own its table, so it is configured with `firewall-cmd`. Only its runtime configuration is changed, again after each
+//! reload; a CIDR that the administrator has put into a zone stays there.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -18,17 +18,18 @@ use crate::kernel::nft;
 use crate::kernel::program::{complaint, feed};
 
 pub(super) const TABLE: &str = "firewalld";
-/// In the agent's directory: the sources that the agent has added, one a line.
+/// The file in the agent's directory that lists the firewalld sources that the agent has added, one per line.
 const ADDED: &str = "firewalld-sources";
 const ZONE: &str = "--zone=trusted";
 
-/// Whether it filters this network namespace.
+/// Returns whether firewalld filters this network namespace.
 async fn is_active() -> bool {
     find_program("firewall-cmd").is_some()
         && nft::has_rules("inet firewalld", "filter_FORWARD", "hook forward").await
 }
 
-/// Spares a start of `firewall-cmd`, which takes seconds on a small machine.
+/// Returns whether firewalld's nftables rules have `cidr` as a source. This avoids running `firewall-cmd`, which takes seconds on a small
+/// machine.
 async fn has_rule_for(cidr: IpNet) -> bool {
     let source = format!("saddr {cidr} goto ");
     nft::has_rules("inet firewalld", "filter_FORWARD_ZONES", &source).await

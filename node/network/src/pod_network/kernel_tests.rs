@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::testbed::{self, Namespace};
 
-/// A dual-stack node whose firewall drops what it does not know, and its neighbour.
+/// Creates a dual-stack node whose firewall drops by default, and a neighbour outside the cluster.
 fn node(agent_dir: &std::path::Path) -> (Namespace, Namespace) {
     let (node, outside) = (Namespace::new(), Namespace::new());
     for namespace in [&node, &outside] {

@@ -8,10 +8,10 @@ use super::NetworkConfig;
 use crate::error::NetworkError;
 use crate::family::IpFamily;
 
-/// What this node's network looks like.
+/// The desired addresses of this node's pod network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Plan {
-    /// In the order of the node's podCIDRs.
+    /// One subnet for each IP family, in the order of the node's podCIDRs.
     pub(super) subnets: Vec<Subnet>,
     /// The bridge's own MAC address: fixed, so that it does not change with the pods that come and go.
     pub(super) mac: [u8; 6],
@@ -24,7 +24,7 @@ pub(super) struct Subnet {
     pub(super) pod_cidr: IpNet,
     pub(super) cluster_cidr: IpNet,
     pub(super) service_cidrs: Vec<IpNet>,
-    /// Where the node itself serves DNS.
+    /// The cluster DNS address, if the node itself serves DNS.
     pub(super) cluster_dns: Option<IpAddr>,
     /// The bridge's address: the pods' gateway.
     pub(super) gateway: IpAddr,

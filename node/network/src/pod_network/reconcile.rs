@@ -1,6 +1,7 @@
-//! Keeps this node's pod network as it should be: compares when the kernel reports a change, and polls what reports nothing.
+//! Reconciles this node's pod network: compares when the kernel reports a change, and polls the state that has no notifications.
 //!
-//! It decides when; `bridge`, `rules`, `firewall`, `sysctls` and `cni` know what. It must not know other nodes or Services.
+//! This module decides when to reconcile; `bridge`, `rules`, `firewall`, `sysctls` and `cni` define the desired state. It must not know
+//! other nodes or Services.
 
 use std::time::Duration;
 
@@ -19,10 +20,10 @@ use crate::kernel::notifications::LinkWatch;
 use crate::kernel::table_watch::TableWatch;
 use crate::report::{POLL_PERIOD, report};
 
-/// The shortest time between two rounds, should another program undo each.
+/// The minimum interval between two reconciliations, in case another program undoes each.
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Runs for ever, unless netlink cannot be opened or the configuration is unusable.
+/// Reconciles the pod network forever. Fails only if netlink cannot be opened or the configuration is unusable.
 pub(crate) async fn run(
     config: &NetworkConfig,
     pod_mtu: PodMtu<'_>,
@@ -45,7 +46,7 @@ pub(crate) async fn run(
     }
 }
 
-/// What the node needs without a podCIDR, or where others make the pods' network: routing, and the addresses of the cluster DNS.
+/// Reconciles only IP forwarding and the cluster DNS addresses, for a node without a podCIDR or whose pod network another provider sets up.
 pub(crate) async fn run_without_bridge(config: &Config, check: &Check) -> Result<(), NetworkError> {
     let handle = connect()?;
     loop {
@@ -65,7 +66,7 @@ pub(crate) async fn run_without_bridge(config: &Config, check: &Check) -> Result
     }
 }
 
-/// One round, for tests that need a network.
+/// Reconciles the pod network once, for tests that need a network.
 #[cfg(any(test, feature = "testbed"))]
 pub async fn configure(config: &NetworkConfig) -> Result<(), NetworkError> {
     Reconciler::new(config, &|observed| observed.uplink().map(|link| link.mtu))?
@@ -86,7 +87,7 @@ struct Reconciler<'a> {
     rules_due: bool,
     firewall_due: bool,
     firewalld_due: bool,
-    /// That of pods, as of the last comparison.
+    /// The pods' MTU as of the last comparison.
     mtu: Option<u32>,
 }
 
@@ -108,7 +109,7 @@ impl<'a> Reconciler<'a> {
         })
     }
 
-    /// One step that fails does not hold up the others.
+    /// Reconciles every part of the pod network once. A step that fails does not block the others.
     async fn round(&mut self) -> Result<(), NetworkError> {
         let rules = self.rules().await;
         let devices = self.devices().await;

@@ -13,7 +13,7 @@ use crate::kernel::nft;
 
 pub(super) const TABLE: &str = "xebec-pods";
 
-/// Neighbour discovery between pods must keep its hop limit.
+/// The rule that accepts neighbour discovery between pods without routing it, since it must keep its hop limit.
 const KEEP_NDP: &str = "    icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept\n";
 
 fn deletion() -> String {
@@ -89,7 +89,7 @@ fn table(subnet: &Subnet) -> String {
     )
 }
 
-/// One transaction.
+/// Applies the pod network's rules in one transaction.
 pub(super) async fn apply(plan: &Plan) -> Result<(), NetworkError> {
     nft::apply(TABLE, &render(plan)).await
 }

@@ -1,6 +1,6 @@
-//! How the host's kernel must be set for pods to be reached.
+//! The sysctls that the host needs for pods to be reachable.
 //!
-//! It must not know addresses of pods or Services.
+//! This module must not know addresses of pods or Services.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -16,10 +16,11 @@ const ROUTE_LOOPBACK: &str = "net/ipv4/conf/all/route_localnet";
 
 const IPV6_DEVICES: &str = "/proc/sys/net/ipv6/conf";
 const IPV6_FORWARDING: &str = "net/ipv6/conf/all/forwarding";
-/// How the names of the agent's own devices begin.
+/// The prefix of the names of the agent's own network devices.
 const OWN_DEVICE: &str = "xebec";
 
-/// Sets what routing between pods, Services and the world needs. `has_rules` says that the node's own rules are in place.
+/// Sets the sysctls that routing between pods, Services and external hosts needs. `has_rules` says whether the node's own rules are in
+/// place.
 pub(super) fn configure_kernel(family: IpFamily, has_rules: bool) -> Result<(), NetworkError> {
     allow_routing(family)?;
     if family == IpFamily::V6 {
@@ -33,7 +34,8 @@ pub(super) fn configure_kernel(family: IpFamily, has_rules: bool) -> Result<(), 
     set_on_device("ipv4", BRIDGE, "forwarding", "1")
 }
 
-/// The bridge's addresses are usable at once, without duplicate address detection, and no pod can advertise a router to the host.
+/// Sets the bridge's IPv6 sysctls: its addresses are usable at once, without duplicate address detection, and no pod can advertise a router
+/// to the host.
 pub(super) fn enable_ipv6_on_bridge() -> Result<(), NetworkError> {
     let names = ["accept_dad", "accept_ra", "disable_ipv6"];
     names
@@ -45,7 +47,7 @@ pub(super) fn has_ipv6() -> bool {
     Path::new(IPV6_DEVICES).exists()
 }
 
-/// Lets the kernel route, and no more: where a runtime makes the pods' network itself, no rule of ours keeps the loopback network inside.
+/// Enables IP forwarding and nothing else. Where a runtime sets up the pod network itself, none of our rules protects the loopback network.
 pub(super) fn allow_routing(family: IpFamily) -> Result<(), NetworkError> {
     if family == IpFamily::V4 {
         return set("net/ipv4/ip_forward", "1");
@@ -56,8 +58,8 @@ pub(super) fn allow_routing(family: IpFamily) -> Result<(), NetworkError> {
     set(IPV6_FORWARDING, "1")
 }
 
-/// Once it forwards, the kernel ignores router advertisements and drops the default route that they gave, unless `accept_ra` is 2.
-/// The default for new devices stays: they may be those of pods.
+/// Keeps router advertisements working on a forwarding host. With forwarding on, the kernel ignores them and drops their default route
+/// unless `accept_ra` is 2. The default for new devices is not changed, since they may belong to pods.
 fn keep_router_advertisements() -> Result<(), NetworkError> {
     for entry in std::fs::read_dir(IPV6_DEVICES)
         .into_iter()
@@ -87,13 +89,13 @@ fn set_on_device(family: &str, device: &str, name: &str, value: &str) -> Result<
     }
 }
 
-/// Lets the kernel itself keep the loopback network inside again.
+/// Restores the kernel's own protection, which keeps traffic of the loopback network inside the host.
 pub(super) fn close_loopback() -> Result<(), NetworkError> {
     set(ROUTE_LOOPBACK, "0")
 }
 
-/// Lets the kernel track as many connections as kube-proxy wants for the machine's processors; never fewer than before. Only the
-/// machine's own network namespace can change it: elsewhere it stays.
+/// Raises the conntrack limit to kube-proxy's value for the machine's number of processors; it is never lowered. Only the machine's own
+/// network namespace can change the limit, so elsewhere it stays.
 pub(super) fn raise_conntrack_max() {
     let path = Path::new("/proc/sys/net/netfilter/nf_conntrack_max");
     let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);

@@ -1,4 +1,5 @@
-//! Tells the owners of pods that are cut off because the policies of their namespace are too large, and has those evaluated again.
+//! Records Events for pods that are cut off because the policies of their namespace are too large, and schedules those namespaces to be
+//! evaluated again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,18 +10,19 @@ use tokio::time::Instant;
 use super::rules::MAX_COST;
 use crate::agent::{NodeAgent, reference};
 
-/// Policies may fit again without a change, when fewer pods match their selectors.
+/// How often the namespaces with oversized policies are evaluated again. Policies may fit again without a change, when fewer pods match
+/// their selectors.
 const RETRY_PERIOD: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
 pub(super) struct ClosedPods {
-    /// Those that have an Event, by uid.
+    /// The cut-off pods for which an Event was recorded, keyed by uid.
     reported: BTreeMap<String, Key>,
     pub(super) retry_at: Option<Instant>,
 }
 
 impl ClosedPods {
-    /// The namespaces to evaluate again now. Pods that stay closed get another Event.
+    /// Returns the namespaces that are due to be evaluated again. Pods that remain cut off get another Event.
     pub(super) fn take_due(&mut self) -> BTreeSet<String> {
         if self.retry_at.is_none_or(|at| Instant::now() < at) {
             return BTreeSet::new();

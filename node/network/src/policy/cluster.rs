@@ -7,7 +7,7 @@ use std::sync::Arc;
 use network_policy::{Key, Namespace, Pod, Policy, State, Update};
 use serde::{Deserialize, Serialize};
 
-/// The state as the checkpoint has it.
+/// The state of policies, pods and namespaces in the format of the checkpoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<Update>", into = "Vec<Update>")]
 pub(super) struct Saved(pub(super) Arc<State>);
@@ -31,19 +31,19 @@ impl From<Saved> for Vec<Update> {
     }
 }
 
-/// Where rules may be outdated.
+/// The addresses and namespaces whose policy rules may be outdated.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
-    /// Their pod, or its labels, or those of its namespace.
+    /// The addresses whose pod has changed, or the labels of that pod or of its namespace.
     pub(super) addresses: BTreeSet<IpAddr>,
-    /// Their policies.
+    /// The namespaces whose policies have changed.
     pub(super) namespaces: BTreeSet<String>,
 }
 
-/// What masters have sent.
+/// The policies, pods and namespaces that the masters have sent.
 pub(super) struct Cluster {
     pub(super) state: Arc<State>,
-    /// None if anything may have changed.
+    /// The changes since the rules were last updated, or `None` if anything may have changed.
     pub(super) changes: Option<Changes>,
     pub(super) aliases: Arc<crate::routes::NodeAliases>,
     node: String,
@@ -54,7 +54,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// `node` is this node.
+    /// Creates the node's view of the cluster from `state`. `node` is the name of this node.
     pub(super) fn new(state: Arc<State>, node: &str) -> Cluster {
         let mut cluster = Cluster {
             state: state.clone(),
@@ -98,7 +98,7 @@ impl Cluster {
         self.here.iter().filter_map(|key| self.state.pods.get(key))
     }
 
-    /// An address that two pods claim is neither's.
+    /// Returns the pod of another node that has the address `ip`. An address that two pods claim belongs to neither.
     pub(super) fn remote_pod(&self, ip: IpAddr) -> Option<&Pod> {
         match self.claims.get(&ip)?.as_slice() {
             [key] => self.state.pods.get(key),

@@ -1,6 +1,8 @@
-//! Keeps the kernel's tables equal to the policies, and lets pods start whose rules are in. The tables stay when it is dropped.
+//! Keeps the kernel's tables in sync with the NetworkPolicies, and lets a pod start once its rules are applied. The tables stay when the
+//! enforcer is dropped.
 //!
-//! Until a master has sent the policies, the tables of the former run stay as they are; if they are lost, they come from the checkpoint.
+//! Until a master has sent the policies, the tables of the previous run stay as they are; if they are lost, they are restored from the
+//! checkpoint.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -32,22 +34,23 @@ use crate::kernel::{conntrack, nft};
 use crate::report::{POLL_PERIOD, report};
 use crate::routes::NodeAliases;
 
-/// How long new pods wait for a broken stream, which may hide a new policy. Then they start under the policies that are known.
+/// How long new pods wait for a broken policy stream to reconnect, since a new policy may have been missed. After that they start under the
+/// known policies.
 const RECONNECT_GRACE: Duration = Duration::from_secs(5);
-/// The shortest time between two restorations, should another program undo each.
+/// The minimum interval between two restorations of the policy tables, in case another program undoes each.
 const RESTORE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What outlives a restart of the task.
+/// The state of NetworkPolicy enforcement that survives a restart of its task.
 pub(crate) struct Enforcer {
     config: PolicyConfig,
     gate: Arc<PolicyGate>,
     checkpoint: Checkpoint,
-    /// None until a master has responded, or a container has to start without one.
+    /// The known policies, pods and namespaces. `None` until a master has responded, or a container has to start without a master.
     cluster: Mutex<Option<Cluster>>,
     aliases: Mutex<Arc<NodeAliases>>,
 }
 
-/// Why the stream broke, and until when new pods wait for it.
+/// An outage of the policy stream: its cause, and the deadline until which new pods wait for the stream.
 type Outage = Option<(String, Instant)>;
 
 impl Enforcer {
@@ -66,7 +69,7 @@ impl Enforcer {
         self.checkpoint.keep_saved(stop, current).await;
     }
 
-    /// Runs as long as `events` does.
+    /// Enforces the NetworkPolicies from `events` until that stream ends.
     pub(crate) async fn run(
         &self,
         mut events: BoxStream<'static, Event>,
@@ -145,7 +148,7 @@ impl Enforcer {
         Cluster::new(state, &self.config.node_name)
     }
 
-    /// Brings the kernel's plan up to date. None for a cluster without policies.
+    /// Updates the plan of the kernel's tables and returns what changed. Returns `None` if the cluster has no policies.
     fn plan(&self, kernel: &mut Kernel, generation: u64) -> Option<Difference> {
         let (mut listed, mut saved) = (self.cluster.lock(), None);
         let cluster = (listed.as_mut()).unwrap_or_else(|| saved.insert(self.saved()));
@@ -171,7 +174,8 @@ impl Enforcer {
         Some(plan.update(cluster, local, sandboxes, &self.config))
     }
 
-    /// Lets the pods up to `generation` start if the policies are known; or says when to look again.
+    /// Lets the pods up to `generation` start if the policies are known. While new pods wait for a broken stream, returns the time at which
+    /// to try again.
     fn admit(&self, generation: u64, outage: &Outage, check: &Check) -> Option<Instant> {
         let listed = (self.cluster.lock().as_ref()).map(|known| known.state.policies.len());
         match (listed, outage) {
@@ -192,22 +196,22 @@ impl Enforcer {
     }
 }
 
-/// What is known of the kernel's tables.
+/// The enforcer's knowledge of the policy tables in the kernel.
 struct Kernel {
     plan: Option<Plan>,
     closed: ClosedPods,
     /// The addresses whose tracked connections must end once the plan is applied.
     vacated: BTreeSet<IpAddr>,
-    /// Whether the tables are exactly that plan; without one, whether they are absent.
+    /// Whether the kernel's tables match the plan exactly; without a plan, whether they are absent.
     is_exact: bool,
-    /// Whether they are as a former run has left them.
+    /// Whether the kernel's tables are as a previous run of the agent left them.
     is_inherited: bool,
-    /// Only while there are tables.
+    /// The watch for changes to the policy tables. It exists only while there are tables.
     watch: Option<TableWatch>,
-    /// How many transactions were ours since the watch was last asked.
+    /// The number of the enforcer's own transactions since the table watch was last read.
     transactions: u32,
     next_restore: Instant,
-    /// With the generation of the agent's pods at which they were read.
+    /// The recorded sandboxes, with the generation of the agent's pods at which they were read.
     sandboxes: Option<(u64, Vec<Sandbox>)>,
 }
 
@@ -273,7 +277,7 @@ impl Kernel {
         Ok(())
     }
 
-    /// Forgets our own transactions. If there were others among them, the next round starts at once.
+    /// Subtracts our own transactions from the table watch's count. If other programs made transactions too, the next round starts at once.
     fn notice_own_changes(&mut self) {
         let own = std::mem::take(&mut self.transactions);
         if let Some(watch) = &mut self.watch {
@@ -281,7 +285,7 @@ impl Kernel {
         }
     }
 
-    /// Each transaction changes both tables. Without a `change`, they are replaced.
+    /// Writes a change to the kernel; each transaction changes both tables. Without a `change`, the tables are replaced.
     async fn write(
         &mut self,
         change: Option<Difference>,
@@ -314,7 +318,8 @@ impl Kernel {
     }
 }
 
-/// Tracked connections pass without being evaluated, so those of a pod must end before another pod has its address.
+/// Deletes the conntrack entries of addresses that pods have left. Tracked connections pass without being evaluated, so they must end
+/// before another pod gets the address.
 async fn forget_connections(left: BTreeSet<IpAddr>) {
     if left.is_empty() {
         return;
@@ -325,7 +330,7 @@ async fn forget_connections(left: BTreeSet<IpAddr>) {
     }
 }
 
-/// May be repeated.
+/// Removes the NetworkPolicy tables from the kernel. Idempotent.
 pub(crate) async fn remove_rules() -> Result<(), NetworkError> {
     let delete = |table| format!("add table {table}\ndelete table {table}\n");
     let mut text = String::new();

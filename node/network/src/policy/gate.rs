@@ -1,4 +1,5 @@
-//! Where the agent hands in its pods and waits until their rules are in the kernel, and reads the counters of denied packets.
+//! The gate at which the agent registers its pods and waits until their policy rules are in the kernel. It also reads the counters of
+//! denied packets.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use super::FILTER_TABLE;
 use super::rules::Counters;
 use crate::kernel::nft;
 
-/// How long a container waits before its status says why.
+/// How long a container waits for its pod's policy rules before its status reports the reason.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A pod's rules did not reach the kernel in time.
@@ -28,9 +29,9 @@ pub struct NotEnforced;
 pub struct Denied {
     /// The policy's namespace and name.
     pub policy: Key,
-    /// Into or out of its pods.
+    /// Whether the packets were going into or out of the policy's pods.
     pub direction: Direction,
-    /// Since the agent last wrote the whole table.
+    /// The number of dropped packets since the agent last wrote the whole table.
     pub packets: u64,
 }
 
@@ -43,7 +44,7 @@ pub(super) struct OwnPods {
 
 #[derive(Debug)]
 struct OwnPod {
-    /// Of its last change.
+    /// The generation at which this pod last changed.
     generation: u64,
     sandbox: String,
     pod: Arc<Pod>,
@@ -63,7 +64,7 @@ pub struct PolicyGate {
     pub(super) own: watch::Sender<OwnPods>,
     /// The generation of `own` that the kernel has.
     pub(super) enforced: watch::Sender<u64>,
-    /// The same, by the policies that were last known: also while no master has answered.
+    /// The generation of `own` that the kernel enforces under the last known policies, which also advances while no master has responded.
     pub(super) enforced_as_known: watch::Sender<u64>,
     is_offline: watch::Sender<bool>,
     /// Notified when a container has to start while the node is offline.
@@ -72,7 +73,7 @@ pub struct PolicyGate {
 }
 
 impl PolicyGate {
-    /// Hands in a pod with the id and the addresses of its sandbox.
+    /// Registers a pod with the id and the addresses of its sandbox.
     pub fn set(&self, pod: &core::Pod, sandbox: &str, ips: &[String]) {
         let ips = ips.iter().filter_map(|ip| ip.parse().ok()).collect();
         let pod = Pod { ips, ..pod.into() };
@@ -92,7 +93,7 @@ impl PolicyGate {
         });
     }
 
-    /// The pod's sandbox is gone.
+    /// Unregisters a pod whose sandbox is gone.
     pub fn remove(&self, uid: &str) {
         self.own.send_if_modified(|own| {
             let changes = own.pods.remove(uid).is_some();
@@ -101,7 +102,7 @@ impl PolicyGate {
         });
     }
 
-    /// Waits until the kernel has the rules for the pod as it was last handed in. One that never was has none to wait for.
+    /// Waits until the kernel has the rules for the pod as it was last registered. Returns at once for a pod that was never registered.
     pub async fn wait(&self, uid: &str) -> Result<(), NotEnforced> {
         if *self.is_offline.borrow() {
             self.checkpoint_needed.notify_one();
@@ -142,7 +143,7 @@ impl PolicyGate {
         self.enforced.send_replace(u64::MAX);
     }
 
-    /// For each policy that selects a pod of this node.
+    /// Returns the counts of denied packets for each policy that selects a pod of this node.
     pub async fn denied(&self) -> Vec<Denied> {
         if self.counters.lock().is_empty() {
             return Vec::new();

@@ -1,4 +1,4 @@
-//! The words of which the names of chains, sets and counters are made.
+//! The parts from which the names of policy chains, sets and counters are built.
 
 use network_policy::Protocol;
 use sha2::{Digest, Sha256};
@@ -14,13 +14,13 @@ pub(super) fn word(protocol: Protocol) -> &'static str {
     }
 }
 
-/// A user's text as a part of a name in nftables.
+/// Converts user-provided text to a valid part of an nftables name.
 pub(super) fn identifier(text: &str) -> String {
     let is_plain = |c: &char| c.is_ascii_alphanumeric() || "-./".contains(*c);
     text.chars().filter(is_plain).take(NAME_LENGTH).collect()
 }
 
-/// Long enough that nobody finds a selector with the name of another.
+/// Returns a hash of `text` for use in a name. It is long enough that nobody can find two selectors with the same name.
 pub(super) fn hash(text: &str) -> String {
     hex::encode(&Sha256::digest(text)[..12])
 }

@@ -1,4 +1,4 @@
-//! Which pod has which address. Pure.
+//! Maps addresses to the pods that have them. Pure.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -14,14 +14,15 @@ use super::sandboxes::Sandbox;
 pub(super) struct LocalPod {
     pub(super) uid: String,
     pub(super) namespace: String,
-    /// As the masters have it, and as the agent has it until they have sent it. None if only the runtime knows it.
+    /// The pod as the masters sent it, or as the agent has it until then. `None` if only the runtime knows the pod.
     pub(super) pod: Option<Pod>,
 }
 
-/// By address.
+/// The pods of this node, keyed by address.
 pub(super) type LocalPods = BTreeMap<IpAddr, LocalPod>;
 
-/// The runtime's records overrule the agent's pods (`own`, the newest last), and those the API.
+/// Returns this node's pods by address. The runtime's records take precedence over the agent's pods (`own`, the newest last), which take
+/// precedence over the API.
 pub(super) fn local_pods(cluster: &Cluster, own: &[Arc<Pod>], sandboxes: &[Sandbox]) -> LocalPods {
     let own = || own.iter().map(Arc::as_ref);
     let pods = own().chain(cluster.local_pods());
@@ -44,7 +45,7 @@ pub(super) fn local_pods(cluster: &Cluster, own: &[Arc<Pod>], sandboxes: &[Sandb
     local
 }
 
-/// The pods of the whole cluster. An address of this node is no other node's.
+/// A lookup from addresses to the pods of the whole cluster. An address of a local pod is never attributed to another node's pod.
 #[derive(Clone, Copy)]
 pub(super) struct Owners<'a> {
     pub(super) cluster: &'a Cluster,
@@ -64,7 +65,7 @@ impl<'a> Owners<'a> {
         local.or_else(|| Some(&self.cluster.remote_pod(ip)?.uid))
     }
 
-    /// Some may come twice, or be nobody's.
+    /// Returns the addresses of local and remote pods. Some may appear twice, or belong to no pod.
     pub(super) fn addresses(self) -> impl Iterator<Item = IpAddr> {
         (self.local.keys().copied()).chain(self.cluster.remote_addresses())
     }

@@ -1,6 +1,6 @@
-//! All that the kernel is given, changed in place. Pure.
+//! The desired content of the kernel's policy tables, updated in place. Pure.
 //!
-//! A changed policy or local pod costs the rules of its namespace, and a changed pod of another node only elements of sets.
+//! A changed policy or local pod rebuilds the rules of its namespace; a changed pod of another node only changes elements of sets.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -13,36 +13,37 @@ use super::sets::Sets;
 use super::{BRIDGE_TABLE, FILTER_TABLE, PolicyConfig, binding};
 use crate::kernel::ruleset::{Edit, Ruleset, full};
 
-/// So many sets of a namespace may each hold all pods of the cluster without counting towards [`MAX_COST`].
+/// The number of sets per namespace that may each hold all pods of the cluster without counting towards [`MAX_COST`].
 const FREE_SETS: usize = 4;
 
-/// Both tables.
+/// The desired content of both policy tables, `inet` and `bridge`.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// Those with isolated pods on this node.
+    /// The rules of each namespace that has isolated pods on this node.
     namespaces: BTreeMap<String, NamespaceRules>,
     sets: Sets,
     local: LocalPods,
     /// The uid for each address of a pod.
     uids: HashMap<IpAddr, String>,
-    /// What `bridge` was made of; none at first.
+    /// The sandboxes from which `bridge` was built; `None` at first.
     sandboxes: Option<Vec<Sandbox>>,
     bridge: Ruleset,
 }
 
-/// What differs between a plan and the next.
+/// The difference between one plan of the policy tables and the next.
 #[derive(Debug, Default)]
 pub(super) struct Difference {
     pub(super) filter: Edit,
     pub(super) bridge: Edit,
-    /// None if they are the same.
+    /// The new counters, or `None` if they are unchanged.
     pub(super) counters: Option<Counters>,
-    /// The addresses that their pods have left, where any pod is or was isolated.
+    /// The addresses that their pods have released. They are only collected if some pod is or was isolated.
     pub(super) vacated: BTreeSet<IpAddr>,
 }
 
 impl Plan {
-    /// Takes the cluster's changes. `local` and `sandboxes` are whole.
+    /// Applies the cluster's pending changes to the plan and returns the difference. `local` and `sandboxes` are complete lists, not
+    /// changes.
     pub(super) fn update(
         &mut self,
         cluster: &mut Cluster,
@@ -107,13 +108,14 @@ impl Plan {
         (filter, &self.bridge)
     }
 
-    /// One transaction that puts both tables in the place of whatever is there.
+    /// Returns one transaction that replaces both policy tables.
     pub(super) fn replacement(&self, config: &PolicyConfig) -> String {
         let (filter, bridge) = self.tables(config);
         full(FILTER_TABLE, &filter) + &full(BRIDGE_TABLE, bridge)
     }
 
-    /// The pods of this node that are cut off because the policies of their namespace are too large. Some come more than once.
+    /// Returns the pods of this node that are cut off because the policies of their namespace are too large. A pod may appear more than
+    /// once.
     pub(super) fn closed_pods(&self) -> impl Iterator<Item = &network_policy::Pod> {
         let closed = self.namespaces.values().filter(|rules| rules.is_closed);
         closed
@@ -128,7 +130,7 @@ impl Plan {
             .is_some_and(|left| self.sets.fit(&rules.sets, left + free, owners))
     }
 
-    /// Says whether any of the namespaces has or had rules.
+    /// Rebuilds the rules of these namespaces, and returns whether any of them has or had rules.
     fn replace_rules(
         &mut self,
         namespaces: &BTreeSet<String>,
@@ -170,7 +172,7 @@ impl Plan {
         Edit { before, after }
     }
 
-    /// Gives the addresses that their pods have left.
+    /// Updates the pod uid that is recorded for each of `addresses`, and returns the addresses that their pods have released.
     fn follow_uids(
         &mut self,
         addresses: &BTreeSet<IpAddr>,

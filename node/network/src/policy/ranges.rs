@@ -7,10 +7,10 @@ use network_policy::Cidr;
 
 use crate::family::IpFamily;
 
-/// The first and the last.
+/// An inclusive range of addresses or ports: the first and the last.
 pub(super) type Range = (u128, u128);
 
-/// What is left of a block without its exceptions.
+/// Returns the address ranges of an IP block without its exceptions.
 pub(super) fn of_block(cidr: Cidr, except: &[Cidr]) -> Vec<Range> {
     let family = IpFamily::of(cidr.0.addr());
     let holes = except.iter().filter(|c| IpFamily::of(c.0.addr()) == family);
@@ -39,7 +39,7 @@ fn bounds(block: IpNet) -> Range {
     (number(block.network()), number(block.broadcast()))
 }
 
-/// `ranges` are [`merged`].
+/// Returns whether one of the ranges contains `number`. The `ranges` must be [`merged`].
 pub(super) fn contain(ranges: &[Range], number: u128) -> bool {
     let next = ranges.get(ranges.partition_point(|(_, last)| *last < number));
     next.is_some_and(|(first, _)| *first <= number)
@@ -56,7 +56,7 @@ pub(super) fn address(family: IpFamily, number: u128) -> String {
     }
 }
 
-/// Their union.
+/// Returns the union of the ranges as sorted ranges that do not overlap.
 pub(super) fn merged(mut ranges: Vec<Range>) -> Vec<Range> {
     ranges.sort_unstable();
     ranges.dedup_by(|next, kept| {
@@ -69,7 +69,7 @@ pub(super) fn merged(mut ranges: Vec<Range>) -> Vec<Range> {
     ranges
 }
 
-/// Their union as the right side of a match; none if it is empty.
+/// Formats the union of the ranges as the right side of an nftables match, or returns `None` if it is empty.
 pub(super) fn text(ranges: Vec<Range>, show: impl Fn(u128) -> String) -> Option<String> {
     let each = merged(ranges).into_iter().map(|(first, last)| {
         if first == last {

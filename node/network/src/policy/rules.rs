@@ -1,8 +1,8 @@
-//! Who may connect to whom, as a ruleset. Pure.
+//! Translates NetworkPolicies into an nftables ruleset. Pure.
 //!
 //! Only a connection's first packet is evaluated. A map leads from the address of an isolated pod to a chain that tries the policies of
 //! that pod and then drops, so other policies cost a packet nothing. Each direction has a base chain of its own, since both must accept.
-//! What the node itself sends passes no rule.
+//! Packets that the node itself sends pass no rule.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -20,17 +20,18 @@ use crate::pod_network::BRIDGE;
 
 const DIRECTIONS: [Direction; 2] = [Direction::Ingress, Direction::Egress];
 const PROTOCOLS: [Protocol; 3] = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
-/// In the forward hook too, where `br_netfilter` shows it. What was routed has a lower hop limit.
+/// The rule that accepts neighbor discovery. The forward hook needs it too, since `br_netfilter` shows such packets there. Routed packets
+/// have a lower hop limit and do not match.
 const NEIGHBOR_DISCOVERY: &str =
     "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } ip6 hoplimit 255 accept";
 
 /// The most that the rules of one namespace may cost on a node; see [`RULE_COST`].
 pub(super) const MAX_COST: usize = 150_000;
 
-/// The policy and direction that each counter stands for.
+/// The policy and direction of each counter, keyed by the counter's name.
 pub(super) type Counters = BTreeMap<String, (Key, Direction)>;
 
-/// The hooks, and the maps that lead from them to pods, without elements.
+/// Returns the base ruleset: the hooks, and the empty maps that lead from them to the pods' chains.
 pub(super) fn base(config: &PolicyConfig) -> Ruleset {
     let from_pod = match config.cni_results {
         Some(_) => format!("iifname \"{BRIDGE}\" "),
@@ -66,20 +67,20 @@ pub(super) fn base(config: &PolicyConfig) -> Ruleset {
 /// The rules for one namespace's pods on this node. Namespaces share the base and the sets of addresses, and nothing else.
 #[derive(Debug, Default)]
 pub(super) struct NamespaceRules {
-    /// With the base, and without the sets of addresses.
+    /// The namespace's rules, including the base ruleset but not the address sets.
     pub(super) filter: Ruleset,
-    /// By name.
+    /// The address sets that the rules refer to, keyed by name.
     pub(super) sets: BTreeMap<String, AddressSet>,
     pub(super) counters: Counters,
     pub(super) isolated: BTreeSet<(IpAddr, Direction)>,
-    /// Without the elements of `sets`. Beyond [`MAX_COST`] the rules are not complete.
+    /// The cost of the rules, without the elements of `sets`. If it exceeds [`MAX_COST`], the rules are incomplete.
     pub(super) cost: usize,
     /// Whether all traffic is denied in place of rules that would cost too much.
     pub(super) is_closed: bool,
 }
 
 impl NamespaceRules {
-    /// None if no pod is isolated.
+    /// Builds the rules for a namespace's pods on this node. Returns `None` if no pod is isolated.
     pub(super) fn new(namespace: &str, owners: Owners<'_>, config: &PolicyConfig) -> Option<Self> {
         let state = &*owners.cluster.state;
         let first = state.policies.range(Key::new(namespace, "")..).next();
@@ -100,7 +101,7 @@ impl NamespaceRules {
         Some(builder.rules).filter(|rules| !rules.isolated.is_empty())
     }
 
-    /// Denies everything to the same pods, in the directions in which they are isolated.
+    /// Returns rules that deny all traffic of the same pods, in the directions in which they are isolated.
     pub(super) fn closed(self, config: &PolicyConfig) -> Self {
         let mut closed = NamespaceRules {
             filter: base(config),
@@ -147,7 +148,8 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// Pods with the same policies share it. None if these do not isolate.
+    /// Builds the chain for a pod with these policies, which all pods with the same policies share. Returns `None` if the policies do not
+    /// isolate the pod in this direction.
     fn pod_chain(&mut self, policies: &[&'a Policy], direction: Direction) -> Option<String> {
         let (mut jumps, mut counters) = (Vec::new(), Vec::new());
         for policy in policies.iter().filter(|p| p.rules(direction).is_some()) {
@@ -206,7 +208,7 @@ impl<'a> Builder<'a> {
         names
     }
 
-    /// At most two matches, of which one must hold.
+    /// Returns the nftables matches for a rule's peers: at most two, of which one must hold.
     fn peers(&mut self, rule: &Rule, direction: Direction, family: IpFamily) -> Vec<String> {
         let end = match direction {
             Direction::Ingress => format!("{} saddr", family.nft()),
@@ -242,7 +244,7 @@ impl<'a> Builder<'a> {
         matches
     }
 
-    /// Gives its name.
+    /// Registers an address set and returns its name.
     fn set(&mut self, set: AddressSet) -> String {
         let name = set.name();
         if self.rules.sets.insert(name.clone(), set).is_none() {
@@ -251,7 +253,7 @@ impl<'a> Builder<'a> {
         name
     }
 
-    /// At most two matches for each protocol, of which one must hold.
+    /// Returns the nftables matches for a rule's ports: at most two for each protocol, of which one must hold.
     fn ports(&mut self, rule: &Rule, direction: Direction, family: IpFamily) -> Vec<String> {
         if rule.ports.is_empty() {
             return vec![String::new()];
@@ -281,8 +283,8 @@ impl<'a> Builder<'a> {
         matches
     }
 
-    /// The built-in DNS runs on the node, but policies are written for CoreDNS: it counts as such a pod. The port is the one that the
-    /// client called, since queries are redirected where another program has port 53.
+    /// Returns the matches with which a rule allows the built-in DNS. That runs on the node, but counts as a CoreDNS pod because policies
+    /// are written for CoreDNS. The port is the one that the client sent to, since queries are redirected if another program has port 53.
     fn cluster_dns(&self, rule: &Rule) -> Vec<String> {
         let mut rules = Vec::new();
         for ip in &self.config.cluster_dns {

@@ -8,7 +8,7 @@ use std::path::Path;
 use ipnet::IpNet;
 use serde_json::Value;
 
-/// Records are named `NETWORK-SANDBOX-DEVICE`.
+/// The prefix of the file names of our network's CNI results, which are named `NETWORK-SANDBOX-DEVICE`.
 const FILE_PREFIX: &str = "xebec-";
 
 /// A pod's attachment to the bridge.
@@ -16,14 +16,14 @@ const FILE_PREFIX: &str = "xebec-";
 pub(super) struct Sandbox {
     pub(super) uid: String,
     pub(super) namespace: String,
-    /// The host's end of its pair of devices.
+    /// The name of the host's end of the pod's veth pair.
     pub(super) port: String,
-    /// Of the pod's end.
+    /// The MAC address of the pod's end of the veth pair.
     pub(super) mac: [u8; 6],
     pub(super) ips: Vec<IpAddr>,
 }
 
-/// Those whose device exists: records outlive a reboot.
+/// Reads the recorded sandboxes whose device still exists, since records survive a reboot.
 pub(super) fn read(results: &Path) -> Vec<Sandbox> {
     let files = std::fs::read_dir(results).into_iter().flatten().flatten();
     let ours = files.filter(|file| file.file_name().to_string_lossy().starts_with(FILE_PREFIX));

@@ -13,7 +13,7 @@ use super::owners::Owners;
 use crate::family::IpFamily;
 use crate::kernel::ruleset::{Edit, Ruleset};
 
-/// What a set holds.
+/// The definition of an nftables set of pod addresses.
 #[derive(Debug, Clone)]
 pub(super) enum AddressSet {
     /// The addresses of the pods that any of the selectors matches.
@@ -41,7 +41,7 @@ impl AddressSet {
         }
     }
 
-    /// Adds it to `rules` under its `name`, with these of its elements.
+    /// Adds this set to `rules` under `name`, with the elements in `some`.
     fn write<'a>(&self, rules: &mut Ruleset, name: &str, some: impl Iterator<Item = &'a Element>) {
         let specification = match self {
             Self::Peers(family, _) => format!("type {};", family.nft_type()),
@@ -121,7 +121,7 @@ struct Filled {
     elements: BTreeSet<Element>,
 }
 
-/// Those in use, by name.
+/// The address sets that are in use, keyed by name.
 #[derive(Debug, Default)]
 pub(super) struct Sets(BTreeMap<String, Filled>);
 
@@ -132,7 +132,7 @@ impl Sets {
         }
     }
 
-    /// Follows what has changed at these addresses; without any, at all.
+    /// Updates the sets' elements for these changed addresses, or for all addresses if `addresses` is `None`.
     pub(super) fn follow(
         &mut self,
         owners: Owners<'_>,
@@ -165,7 +165,7 @@ impl Sets {
         }
     }
 
-    /// Whether these sets have at most `limit` elements together. It keeps none that it has to fill for that.
+    /// Returns whether these sets have at most `limit` elements together. Sets that it has to compute for the count are not kept.
     pub(super) fn fit(
         &self,
         sets: &BTreeMap<String, AddressSet>,
@@ -179,7 +179,7 @@ impl Sets {
         sizes.try_fold(limit, usize::checked_sub).is_some()
     }
 
-    /// Counts a user. The first one creates the set.
+    /// Increments a set's reference count. The first reference creates the set.
     pub(super) fn hold(&mut self, name: &str, set: &AddressSet, of: Owners<'_>, edit: &mut Edit) {
         let filled = self.0.entry(name.to_owned()).or_insert_with(|| {
             let (set, elements) = (set.clone(), set.elements(of));
@@ -193,7 +193,7 @@ impl Sets {
         filled.users += 1;
     }
 
-    /// The last user deletes the set.
+    /// Decrements a set's reference count. Releasing the last reference deletes the set.
     pub(super) fn release(&mut self, name: &str, edit: &mut Edit) {
         let Some(filled) = self.0.get_mut(name) else {
             return;

@@ -27,7 +27,8 @@ use crate::family::IpFamily;
 use crate::testbed::{self, Namespace, missing};
 
 const PORTS: [u16; 3] = [80, 81, 82];
-/// For what must happen. What must not gets [`SILENCE`]: packets between namespaces are delivered while they are sent.
+/// The timeout for something that must happen. Something that must not happen is awaited for [`SILENCE`], since packets between namespaces
+/// are delivered while they are sent.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SILENCE: Duration = Duration::from_millis(40);
 
@@ -186,7 +187,7 @@ impl Node {
         sandbox
     }
 
-    /// What the runtime's CNI library writes.
+    /// Writes a sandbox's CNI result, as the runtime's CNI library does.
     fn record(&self, host: usize, mac: &str, pod: &Value) {
         let ([v4, v6], meta) = (addresses(self.index, host), &pod["metadata"]);
         let record = json!({
@@ -232,7 +233,7 @@ impl Node {
     }
 }
 
-/// An enforcer, and the two sides that talk to it.
+/// A policy enforcer under test, with its gate for pods and its stream of events from the masters.
 struct Agent {
     gate: Arc<PolicyGate>,
     events: UnboundedSender<Event>,
@@ -242,7 +243,7 @@ struct Agent {
 }
 
 impl Agent {
-    /// Returns when the kernel has it.
+    /// Sends an event to the enforcer, and returns when it is applied in the kernel.
     fn send(&self, event: Event) {
         static ROUND: AtomicU32 = AtomicU32::new(0);
         self.events.unbounded_send(event).expect("it runs");
@@ -251,7 +252,8 @@ impl Agent {
         assert!(self.admits("", TIMEOUT), "{:?}", self.health.problems());
     }
 
-    /// Unlike `send`, this leaves the agent's own pods as they are. The first round that ends may have begun before the changes came.
+    /// Sends updates without changing the agent's own pods, unlike `send`. It waits for two rounds, since the first may have begun before
+    /// the updates arrived.
     fn send_alone(&self, updates: Vec<Update>) {
         for updates in [updates, Vec::new()] {
             let enforced = self.gate.enforced.subscribe();
@@ -270,7 +272,7 @@ impl Agent {
         self.send(Event::Snapshot(state));
     }
 
-    /// As a pod's worker does once the sandbox runs.
+    /// Registers a pod at the gate, as a pod's worker does once the sandbox runs.
     fn hand_in(&self, pod: &Value, ips: [IpAddr; 2]) {
         let pod = from_value(pod.clone()).expect("a pod");
         self.gate

@@ -7,24 +7,24 @@ use futures::{AsyncBufReadExt, StreamExt};
 use network_policy::{HEARTBEAT_INTERVAL, Message, PATH, State, Update};
 use tokio::time::{sleep, timeout};
 
-/// For the response, and for each next line.
+/// The timeout for the response to the watch request, and for each following line.
 const TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(3);
 /// The most lines in one [`Event::Changes`].
 const BATCH: usize = 4096;
 
-/// What the masters report.
+/// An event of the policy watch.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// Replaces all that was known, and is at least as new.
+    /// A full state that replaces the known state, and is at least as new.
     Snapshot(State),
     Changes(Vec<Update>),
-    /// From the watch of Nodes.
+    /// The nodes' additional source addresses, from the watch of Nodes.
     Nodes(crate::routes::NodeAliases),
     /// The master is of a version that does not serve policies.
     Unsupported,
-    /// What is known may be stale until the next snapshot.
+    /// The stream failed, so the known state may be stale until the next snapshot.
     Failed(WatchError),
 }
 
@@ -41,7 +41,7 @@ pub(crate) enum WatchError {
     Timeout(#[from] tokio::time::error::Elapsed),
 }
 
-/// Never ends.
+/// Returns an endless stream of policy events, which reconnects to the masters when necessary.
 pub(crate) fn watch(client: kube::Client) -> BoxStream<'static, Event> {
     let watch = Watch {
         client,
@@ -123,7 +123,7 @@ fn read(message: Message, partial: &mut Option<State>, events: &mut Vec<Event>) 
     }
 }
 
-/// `None` if the master has no such route.
+/// Opens the policy stream. Returns `None` if the master does not serve that route.
 async fn connect(client: &kube::Client) -> Result<Option<Connection>, WatchError> {
     let request = http::Request::get(format!("{PATH}?watch=true")).body(Vec::new());
     let request = request.map_err(|error| Box::new(kube::Error::HttpError(error)))?;
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_an_old_master_counts_as_one_without_policies() {
+    async fn only_an_old_master_is_treated_as_not_supporting_policies() {
         let table = [
             ("0.2.0", 404, true),
             ("0.2.0", 403, true),
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_snapshot_that_breaks_off_is_dropped() {
+    async fn incomplete_snapshot_is_discarded() {
         let cut = format!("\"snapshot\"\n{NAMESPACE}\n");
         let whole = format!("\"snapshot\"\n\"synced\"\n\"heartbeat\"\n{NAMESPACE}\n");
         let mut events = master("0.3.0", vec![(200, cut), (200, whole)]);

@@ -18,7 +18,7 @@ pub(super) fn all() -> impl Iterator<Item = IpAddr> {
         })
 }
 
-/// Those at which other machines can call this one, the masters' virtual IP among them.
+/// Returns the addresses at which other machines can reach this one, including the masters' virtual IP.
 pub(super) fn reachable() -> BTreeSet<IpAddr> {
     let is_local = |ip: &IpAddr| match ip {
         IpAddr::V4(ip) => ip.is_loopback() || ip.is_link_local(),

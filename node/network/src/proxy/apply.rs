@@ -1,4 +1,4 @@
-//! The proxy's edge: waits for changes, hands rules to the kernel, clears connection tracking of UDP flows that lead elsewhere.
+//! The proxy's I/O loop: waits for changes, writes rules to the kernel, and deletes the conntrack entries of stale UDP flows.
 //!
 //! It must not decide what the rules are.
 
@@ -23,9 +23,9 @@ use crate::kernel::conntrack::{delete_udp_flows, set_tcp_timeouts};
 use crate::report::{POLL_PERIOD, report};
 use crate::services::{Key, ServiceState};
 
-/// The first delay after a refused transaction; each further one is twice as long.
+/// The initial backoff after a rejected transaction; it doubles with each retry.
 const FIRST_RETRY: Duration = Duration::from_millis(500);
-/// The shortest time between two restorations of the rules, should another program undo each.
+/// The minimum interval between two restorations of the proxy's rules, in case another program undoes each.
 const RESTORE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps the kernel's rules equal to the cluster's Services, for ever. The rules stay when this is dropped.
@@ -106,7 +106,7 @@ struct Proxy {
     kernels: Vec<Kernel>,
     addresses: BTreeSet<IpAddr>,
     budget: Budget,
-    /// What the listed Services were last planned with.
+    /// The node state with which the listed Services were last planned.
     planned: Option<NodeState>,
 }
 
@@ -118,7 +118,7 @@ impl Proxy {
             .collect()
     }
 
-    /// A plan for each family, of the Services that changed. None while the kernel is left alone.
+    /// Returns a plan of the changed Services for each IP family, or `None` while the kernel's rules must be left alone.
     fn plans(
         &mut self,
         inputs: &mut ProxyInputs,
@@ -169,7 +169,7 @@ impl Proxy {
         Some(plans)
     }
 
-    /// A family that fails does not hold up the other.
+    /// Writes each IP family's plan to the kernel. A failure in one family does not block the other.
     async fn sync_rules(&mut self, plans: Vec<Plan>) -> Result<u32, NetworkError> {
         let mut outcomes = Vec::new();
         for (kernel, plan) in self.kernels.iter_mut().zip(plans) {
@@ -178,7 +178,7 @@ impl Proxy {
         outcomes.into_iter().sum()
     }
 
-    /// One port answers for both families, and a pod has an endpoint in each.
+    /// Returns the Services' health checks, merged across IP families: one port answers for both, and a pod has an endpoint in each.
     fn health_checks(&self) -> BTreeMap<Key, HealthCheck> {
         let mut all = BTreeMap::new();
         for (key, check) in self
@@ -213,11 +213,11 @@ fn warn(agent: &dyn NodeAgent, state: &ServiceState, before: &NodeState, now: &N
     }
 }
 
-/// One family: what is planned, and what the kernel has of it.
+/// The proxy's state for one IP family: the plan, and the rules that the kernel has.
 pub(super) struct Kernel {
     config: ProxyConfig,
     plan: Plan,
-    /// None while unknown.
+    /// The rules that the kernel has, or `None` while they are unknown.
     rules: Option<Rules>,
 }
 
@@ -230,7 +230,8 @@ impl Kernel {
         }
     }
 
-    /// Takes over a newer plan. What is unknown or refused is replaced as a whole. Gives the number of nftables transactions.
+    /// Merges a newer plan and writes it to the kernel. If the current rules are unknown or a change is rejected, all rules are replaced.
+    /// Returns the number of nftables transactions.
     pub(super) async fn sync_rules(&mut self, newer: Plan) -> Result<u32, NetworkError> {
         let before = self.plan.merge(newer);
         let (plan, config, mut transactions) = (&self.plan, &self.config, 0);

@@ -9,11 +9,11 @@ use super::ProxyMode;
 use crate::kernel::ruleset::{RULE_COST, SET_COST};
 use crate::services::{Key, ServiceInfo, ServiceState};
 
-/// What the large Services of one namespace may cost together; see [`RULE_COST`].
+/// The maximum total cost of the large Services of one namespace; see [`RULE_COST`].
 pub(super) const MAX_COST: usize = 150_000;
-/// A Service that costs more is large.
+/// The cost above which a Service counts as large.
 const SMALL_COST: usize = 500;
-/// So many comparisons of ports' names count as one entry.
+/// The number of port name comparisons that cost as much as one entry.
 const COMPARISONS: usize = 1000;
 
 /// The costs of the large Services.
@@ -21,8 +21,8 @@ const COMPARISONS: usize = 1000;
 pub(super) struct Budget(BTreeMap<Key, usize>);
 
 impl Budget {
-    /// Takes in the Services that have `changed`, or all. Gives those that get no rules: in each namespace the largest, until the rest
-    /// fits.
+    /// Updates the costs of the `changed` Services, or of all if `None`. Returns the Services that get no rules: in each namespace the
+    /// largest ones, until the rest fit the budget.
     pub(super) fn rejected(
         &mut self,
         state: &ServiceState,
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
     use crate::services::SliceInfo;
 
-    /// The numbers of ports, external addresses, source ranges and endpoints.
+    /// Adds a Service with the given numbers of ports, external addresses, source ranges and endpoints.
     fn put(
         state: &mut ServiceState,
         namespace: &str,
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn each_product_counts_and_only_in_its_own_namespace() {
+    fn large_services_exceed_only_the_budget_of_their_own_namespace() {
         for shape in [[300, 300, 0, 1], [100, 0, 100, 1], [100, 0, 0, 1000]] {
             let (mut state, mut budget) = (ServiceState::default(), Budget::default());
             let key = |name: &str| BTreeSet::from([("a".to_owned(), name.to_owned())]);

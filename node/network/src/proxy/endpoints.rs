@@ -1,7 +1,7 @@
-//! Which endpoints a service port leads to: a pure function of the Service, its slices and this node.
+//! Selects the endpoints of a service port, as a pure function of the Service, its slices and this node.
 //!
-//! Ready endpoints are used; when there are none, those that are shutting down but still serve (KEP-1669). Of the ready ones those
-//! are taken that are meant for this node, or for its zone, if all say for whom they are (KEP-3015). It must not know rules.
+//! Ready endpoints are used; when there are none, terminating endpoints that are still serving (KEP-1669). If all ready endpoints have
+//! topology hints, only those hinted for this node, or for its zone, are used (KEP-3015). This module must not know rules.
 //!
 //! Upstream: `pkg/proxy/topology.go`.
 
@@ -14,19 +14,19 @@ use crate::services::{Endpoint, ServiceInfo, ServicePort, ServiceState, compact}
 /// The endpoints of one service port in one address family.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct PortEndpoints {
-    /// On any node.
+    /// The selected endpoints on any node.
     pub(super) cluster: Vec<SocketAddr>,
-    /// On this node.
+    /// The selected endpoints on this node.
     pub(super) local: Vec<SocketAddr>,
-    /// All that still serve: whoever talks to one of them may go on.
+    /// All endpoints that are still serving. Existing flows to them may continue.
     pub(super) serving: Vec<SocketAddr>,
 }
 
-/// Where the proxy runs.
+/// The node and zone in which the proxy runs.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct NodeTopology<'a> {
     pub(super) node: &'a str,
-    /// Empty if the node is in none.
+    /// The node's zone, or empty if it has none.
     pub(super) zone: &'a str,
     pub(super) family: IpFamily,
 }
@@ -92,7 +92,7 @@ fn find<'a>(
     found.into_iter().collect()
 }
 
-/// How near an endpoint must be.
+/// The topology to which the choice of endpoints is restricted: this node, its zone, or none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Locality {
     Node,
@@ -100,7 +100,8 @@ enum Locality {
     Anywhere,
 }
 
-/// Advice counts only where every ready endpoint has it, and one is for us: else some would get all the traffic, or we none.
+/// Returns the locality that the topology hints call for. Hints apply only if every ready endpoint has them and at least one is hinted for
+/// this node or zone; otherwise some endpoints would get all the traffic, or this node would have none.
 fn near<'a>(ready: impl Iterator<Item = &'a Endpoint> + Clone, here: NodeTopology<'_>) -> Locality {
     let hinted = |advice: fn(&Endpoint) -> &[String], own: &str| {
         ready.clone().all(|e| !advice(e).is_empty())

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use super::plan::NodeState;
 use crate::services::{Key, Protocol, ServiceState};
 
-/// A Service is not served at these ports of these external addresses.
+/// The external addresses and ports at which a Service is not served, because a load balancer of another namespace has them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Conflict {
     pub(super) addresses: BTreeSet<IpAddr>,
@@ -22,7 +22,8 @@ impl Conflict {
     }
 }
 
-/// Services that are too large are left out, so the work is bounded as their rules are.
+/// Returns the conflicts between `externalIPs` and load balancers, by Service. Services that are too large are skipped, so the work is
+/// bounded as their rules are.
 pub(super) fn conflicts(state: &ServiceState, own: &NodeState) -> BTreeMap<Key, Conflict> {
     let external = state
         .services()

@@ -1,4 +1,4 @@
-//! Both kinds of firewall behind one face: a plan becomes rules, and the kernel gets them.
+//! One interface to both proxy modes, nftables and iptables: it turns a plan into rules and writes them to the kernel.
 //!
 //! It must not decide what the rules are.
 
@@ -27,7 +27,8 @@ pub(super) enum Rules {
 }
 
 impl Rules {
-    /// Writes all rules in place of whatever is there. Counts the transactions on the table of mode nftables.
+    /// Replaces all rules in the kernel with those of `plan`. In nftables mode, adds the number of transactions on the table to
+    /// `transactions`.
     pub(super) async fn replace(
         plan: &Plan,
         config: &ProxyConfig,
@@ -54,7 +55,7 @@ impl Rules {
         }
     }
 
-    /// Writes what differs from `before`, which [`Plan::merge`] gave.
+    /// Writes the rules that differ from `before`, which is the result of [`Plan::merge`].
     pub(super) async fn change(
         mut self,
         before: &Plan,
@@ -84,7 +85,8 @@ impl Rules {
     }
 }
 
-/// Clients with a session affinity stay with their endpoints, unless another program has made the table unusable.
+/// Replaces the proxy's nftables table. Clients with session affinity keep their endpoints, unless another program has made the table
+/// unusable.
 async fn replace_table(
     table: &str,
     new: &Ruleset,
@@ -126,7 +128,7 @@ pub(super) async fn remove_other_families(kept: &[IpFamily]) {
     }
 }
 
-/// Clears away the rules of a former run in the other mode.
+/// Removes the iptables rules that a previous run in iptables mode has left.
 async fn remove_iptables(family: IpFamily) {
     // Without a listing, as on a kernel without IPv6, there are no rules either.
     let saved = if is_installed(family) {
@@ -164,7 +166,7 @@ async fn remove_nftables(family: IpFamily) {
     }
 }
 
-/// Notices when somebody else changes the rules, as firewall services do when they are restarted.
+/// Detects when another program changes the proxy's rules, as firewall services do when they are restarted.
 pub(super) struct Watch {
     kind: Kind,
     lost: bool,
@@ -220,7 +222,8 @@ impl Watch {
         std::mem::take(&mut self.lost) || changed
     }
 
-    /// The proxy has made so many transactions itself; none if it failed, after which it replaces all rules anyway.
+    /// Records that the proxy itself has made this number of transactions. `None` means that it failed, after which it replaces all rules
+    /// anyway.
     pub(super) fn applied(&mut self, transactions: Option<u32>) {
         if let Kind::Nftables(table) = &mut self.kind {
             let seen = table.take();
@@ -229,7 +232,7 @@ impl Watch {
     }
 }
 
-/// Whether what `iptables-save` shows has the jumps, and the chains of these rules.
+/// Returns whether the `iptables-save` output `text` has the jump rules, and the chains of `rules`.
 fn is_whole(text: &str, rules: Option<&Rules>) -> bool {
     let saved = Saved::parse(text);
     let has = |table, chains: &Chains| {

@@ -1,4 +1,4 @@
-//! How the proxy itself does, and the port where load balancers ask for it: kube-proxy's `/healthz` and `/livez`.
+//! The proxy's own health, and the port at which load balancers query it: kube-proxy's `/healthz` and `/livez`.
 //!
 //! Upstream: `pkg/proxy/healthcheck/proxy_health.go`.
 
@@ -30,7 +30,7 @@ pub(crate) struct Health(Arc<Mutex<Progress>>);
 #[derive(Debug)]
 struct Progress {
     last_change: Timestamp,
-    /// Since when a change waits.
+    /// The time since which a change has been waiting to be synced.
     waiting: Option<Instant>,
     families: Vec<IpFamily>,
 }
@@ -48,12 +48,12 @@ impl Health {
         self.0.lock().families = families.to_vec();
     }
 
-    /// A sync is pending; repeated until it succeeds.
+    /// Records that a sync is pending. It is called repeatedly until the sync succeeds.
     pub(super) fn changing(&self) {
         self.0.lock().waiting.get_or_insert_with(Instant::now);
     }
 
-    /// The kernel has all.
+    /// Records that all changes are synced to the kernel.
     pub(super) fn changed(&self) {
         let mut progress = self.0.lock();
         progress.waiting = None;
@@ -66,7 +66,7 @@ impl Health {
     }
 }
 
-/// The response, in kube-proxy's words.
+/// The body of a health response, in kube-proxy's format.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct HealthResponse {
@@ -85,7 +85,8 @@ struct Family {
     healthy: bool,
 }
 
-/// `node_eligible` is asked of `/healthz` only: a node that is about to go gets no new connections, but its proxy lives.
+/// Builds the health response. Only `/healthz` passes `node_eligible`: a node that is about to be removed gets no new connections, but its
+/// proxy is alive.
 fn respond(health: &Health, node_eligible: Option<bool>) -> Response {
     let (now, healthy) = (Timestamp::now(), health.is_healthy());
     let last_updated = health.0.lock().last_change;
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_terminating_node_differs_from_a_stalled_proxy() {
+    async fn terminating_node_fails_only_healthz_and_a_stalled_proxy_fails_livez() {
         let health = Health::new();
         let (node, seen) = watch::channel(LocalNode::default());
         let router = router(health.clone(), seen);

@@ -1,7 +1,7 @@
-//! The plan as chains of iptables, with kube-proxy's names and structure: a pure function into [`Tables`].
+//! Translates the plan into iptables chains with kube-proxy's names and structure: a pure function that returns [`Tables`].
 //!
-//! `nat` translates. What it cannot translate reaches `filter` with the address that the client wrote, and ends there. It must not
-//! know how rules reach the kernel.
+//! The `nat` table translates addresses. A packet that it cannot translate reaches `filter` with its original destination, and is stopped
+//! there. This module must not know how rules reach the kernel.
 //!
 //! Upstream: `pkg/proxy/iptables`.
 
@@ -19,14 +19,14 @@ use text::{Chains, Tables};
 
 /// The bit of the packet mark that asks for masquerading.
 const MARK: &str = "0x4000/0x4000";
-/// Where packets to Services are translated, and where those end that were not.
+/// The chain in which packets to Services are translated (in `nat`), and in which untranslated packets are stopped (in `filter`).
 const SERVICES: &str = "KUBE-SERVICES";
 const NODE_PORTS: &str = "KUBE-NODEPORTS";
 const POSTROUTING: &str = "KUBE-POSTROUTING";
 const MARK_MASQUERADE: &str = "KUBE-MARK-MASQ";
 const REJECT: &str = "KUBE-REJECT";
 
-/// From the host's chains to ours: table, chain, rule.
+/// The jump rules from the host's chains to ours, each as table, chain and rule.
 pub(super) const JUMPS: [[&str; 3]; 6] = [
     [
         "nat",
@@ -49,7 +49,7 @@ pub(super) const JUMPS: [[&str; 3]; 6] = [
 ];
 const NEW_CONNECTIONS: &str =
     "-m conntrack --ctstate NEW -m comment --comment xebec-services -j KUBE-SERVICES";
-/// By which rules are known as ours, and not as those of a kube-proxy.
+/// The rule comment that identifies rules as ours, and not as those of a kube-proxy.
 pub(super) const MARKER_COMMENT: &str = "xebec-services";
 
 /// The rules of a plan. The same input gives the same text.
@@ -80,20 +80,20 @@ struct Builder<'a> {
     tables: Tables,
 }
 
-/// The packets to a port, at an address or on this node. `about` is for people.
+/// Returns the match for packets to a port, at `address` or at any address. `about` becomes the rule's comment.
 fn to(about: &str, address: Option<IpAddr>, protocol: &str, port: u16) -> String {
     let at = address.map_or_else(String::new, |address| format!("-d {address} "));
     format!("{at}-p {protocol} -m {protocol} --dport {port} -m comment --comment {about}")
 }
 
-/// The same of a Service.
+/// Returns the match for packets to a Service's port at `address`.
 fn to_service(planned: &PlannedPort, address: IpAddr) -> String {
     let about = Names::new(&planned.service, &planned.port).readable;
     let protocol = planned.port.protocol.lowercase();
     to(&about, Some(address), protocol, planned.port.port)
 }
 
-/// The same of a NodePort.
+/// Returns the match for packets to a Service's NodePort.
 fn to_node_port(planned: &PlannedPort) -> String {
     let about = Names::new(&planned.service, &planned.port).readable;
     let protocol = planned.port.protocol.lowercase();
@@ -109,7 +109,7 @@ impl Builder<'_> {
         add(&mut self.tables.filter, chain, rule);
     }
 
-    /// What comes before all Services.
+    /// Adds the rules that precede those of all Services.
     fn begin(&mut self) {
         let cluster = self.config.cluster_cidr;
         // From outside to a cluster IP: the response must come back through this node.
@@ -130,7 +130,7 @@ impl Builder<'_> {
         self.filter(REJECT, "-j REJECT".into());
     }
 
-    /// What comes after all Services.
+    /// Adds the rules that follow those of all Services.
     fn end(&mut self, pool_addresses: &BTreeSet<IpAddr>) {
         let dns = self.config.cluster_dns;
         // These addresses of the node have no NodePorts. The kernel does not route from ::1 to a pod.
@@ -190,7 +190,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Leads packets at these addresses to a chain.
+    /// Adds rules that send packets for these addresses to `chain`.
     fn dispatch(&mut self, planned: &PlannedPort, addresses: &[IpAddr], chain: &str) {
         for ip in addresses.iter().copied() {
             let packets = to_service(planned, ip);
@@ -198,7 +198,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Ends packets at these addresses that were not translated.
+    /// Adds rules that stop the packets for these addresses that were not translated.
     fn stop(&mut self, planned: &PlannedPort, addresses: &[IpAddr], how: &str) {
         for ip in addresses.iter().copied() {
             let packets = to_service(planned, ip);
@@ -214,7 +214,7 @@ impl Builder<'_> {
         }
     }
 
-    /// The path of traffic to NodePorts, external addresses and load balancer addresses.
+    /// Adds the rules for traffic to NodePorts, external addresses and load balancer addresses.
     fn external(
         &mut self,
         names: &Names,
@@ -265,7 +265,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Spreads new connections over endpoints; clients with an affinity first go where they were.
+    /// Adds rules that spread new connections over endpoints. A client with session affinity is first sent to its previous endpoint.
     fn balance(
         &mut self,
         names: &Names,
@@ -303,7 +303,8 @@ impl Builder<'_> {
         }
     }
 
-    /// Gives packets an endpoint. One that reaches itself must see another client.
+    /// Adds the rules that translate packets to the endpoint `to`. Packets from that endpoint to itself are masqueraded, so that it sees
+    /// another client address.
     fn translate(&mut self, chain: &str, protocol: &str, to: SocketAddr, also: &str) {
         self.nat(chain, format!("-s {} -j {MARK_MASQUERADE}", to.ip()));
         let rule = format!("-p {protocol} -m {protocol} {also}-j DNAT --to-destination {to}");
@@ -330,7 +331,7 @@ fn add(chains: &mut Chains, chain: &str, rule: String) {
     chains.entry(chain.to_owned()).or_default().push(rule);
 }
 
-/// The chance of the first of so many that are left.
+/// Returns the probability, as text, of choosing the first of `left` remaining endpoints.
 fn part(left: usize) -> String {
     let left = u32::try_from(left).unwrap_or(u32::MAX);
     format!("{:.10}", 1.0 / f64::from(left))

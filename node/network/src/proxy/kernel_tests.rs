@@ -1,5 +1,5 @@
-//! The whole path of a packet in a real kernel: a node, its pods and an outsider, each in a network namespace. Both kinds of firewall
-//! pass the same tests.
+//! Tests of a packet's whole path in a real kernel: a node, its pods and an outsider, each in a network namespace. Both proxy modes pass
+//! the same tests.
 
 mod families;
 mod restart;
@@ -137,7 +137,7 @@ fn pod_ip(index: usize) -> IpAddr {
     format!("10.42.0.{}", index + 2).parse().expect("address")
 }
 
-/// A pod with a server on port 8080 (TCP and UDP) that says who it is and who asks.
+/// Creates a pod with a server on port 8080 (TCP and UDP) that responds with its own identity and the client's address.
 fn pod(node: &Namespace, index: usize) -> Namespace {
     let pod = Namespace::new();
     node.plug(&format!("veth{index}"), &pod);
@@ -182,7 +182,7 @@ fn connect(to: &str) -> std::io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// One question over an open connection: which pod answers, and whom it sees.
+/// Sends one request over an open connection. Returns the index of the pod that responds, and the client address that it sees.
 fn ask_over(stream: &mut TcpStream) -> std::io::Result<(usize, IpAddr)> {
     stream.write_all(b"?")?;
     let mut text = String::new();
@@ -198,13 +198,14 @@ fn ask_over(stream: &mut TcpStream) -> std::io::Result<(usize, IpAddr)> {
     ))
 }
 
-/// One question over a new connection from a namespace.
+/// Sends one request over a new connection from a namespace. Returns the index of the pod that responds, and the client address that it
+/// sees.
 fn ask(from: &Namespace, to: &str) -> std::io::Result<(usize, IpAddr)> {
     let to = to.to_owned();
     from.run(move || ask_over(&mut connect(&to)?))
 }
 
-/// Which pods answer in many tries.
+/// Connects many times, and returns the indexes of the pods that respond.
 fn answering(from: &Namespace, to: &str) -> Vec<usize> {
     let mut pods: Vec<usize> = (0..40)
         .map(|_| {
@@ -223,7 +224,7 @@ fn web() -> serde_json::Value {
 }
 
 #[test]
-fn cluster_ip_with_and_without_bridge_netfilter() {
+fn cluster_ip_works_with_and_without_bridge_netfilter() {
     for bridge_netfilter in [false, true] {
         each_mode(bridge_netfilter, |testbed| {
             testbed.serve(web(), &[0, 1, 2], Vec::new());
@@ -256,8 +257,8 @@ fn cluster_ip_with_and_without_bridge_netfilter() {
 
 /// New connections find an endpoint at every moment of a change: none falls between the old rules and the new.
 #[test]
-fn changing_endpoints_refuse_nobody() {
-    /// Each is a chance for a packet to be in the rules while they change.
+fn no_connection_is_refused_while_endpoints_change() {
+    /// The number of endpoint changes in the test. Each is a chance for a packet to pass the rules while they change.
     const CHANGES: usize = 100;
     each_mode(false, |testbed| {
         let plain = json!({"ports": [{"port": 80}]});
@@ -293,7 +294,7 @@ fn changing_endpoints_refuse_nobody() {
 }
 
 #[test]
-fn node_ports_on_every_address() {
+fn node_ports_work_on_every_node_address() {
     each_mode(false, |testbed| {
         testbed.serve(web(), &[0, 1], Vec::new());
         for address in ["192.0.2.2:30080", "127.0.0.1:30080", "10.42.0.1:30080"] {
@@ -344,7 +345,7 @@ fn services_without_endpoints_refuse_at_once() {
 }
 
 #[test]
-fn clients_with_affinity_stay() {
+fn clients_with_session_affinity_keep_their_endpoint() {
     each_mode(false, |testbed| {
         let sticky = json!({"sessionAffinity": "ClientIP", "ports": [{"port": 80}]});
         testbed.serve(sticky.clone(), &[0, 1, 2], Vec::new());
@@ -428,7 +429,7 @@ fn talker(from: &Namespace, to: &str) -> UdpSocket {
     })
 }
 
-/// Which pod answers, and whom it sees.
+/// Sends one datagram, and returns which pod responds and the client address that it sees.
 fn talk(socket: &UdpSocket) -> String {
     socket.send(b"?").expect("send");
     let mut buffer = [0; 64];
@@ -447,7 +448,7 @@ fn udp_host_port(host_port: u16, pod: usize) -> HostPort {
 }
 
 #[test]
-fn udp_clients_follow_every_kind_of_frontend() {
+fn udp_clients_follow_endpoint_changes_at_every_kind_of_frontend() {
     each_mode(false, |testbed| {
         let udp = json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": 30080, "protocol": "UDP"}]});
         // Sent before anybody was there: these flows are tracked too.
@@ -496,9 +497,9 @@ fn host_ports_leave_the_cluster_dns_alone() {
     });
 }
 
-/// As Docker and ufw leave it.
+/// The host firewall drops by default, as Docker and ufw leave it.
 #[test]
-fn a_firewall_that_drops_lets_pods_through() {
+fn pod_traffic_passes_a_firewall_that_drops_by_default() {
     each_mode(false, |testbed| {
         if missing(&["iptables"]).is_some() {
             return;
@@ -524,7 +525,7 @@ fn a_firewall_that_drops_lets_pods_through() {
 }
 
 #[test]
-fn one_mode_clears_away_the_other() {
+fn switching_the_proxy_mode_removes_the_rules_of_the_other_mode() {
     each_mode(false, |testbed| {
         testbed.serve(web(), &[0], Vec::new());
         let other = match testbed.mode {

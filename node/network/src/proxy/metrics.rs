@@ -14,7 +14,7 @@ use k8s_openapi::jiff::Timestamp;
 use super::ProxyMode;
 use crate::services::Trigger;
 
-/// 0.25 and 0.5, then in steps of 1 to 60, of 5 to 120 and of 30 to 300.
+/// The buckets of the network programming latency, in seconds: 0.25 and 0.5, then in steps of 1 to 60, of 5 to 120 and of 30 to 300.
 const PROGRAMMING_SECONDS: [f64; 80] = {
     let (mut bounds, mut i) = ([0.25; 80], 1);
     while i < bounds.len() {
@@ -42,7 +42,7 @@ static PROGRAMMING: HistogramVec<1> = Proxy.histogram(
     &PROGRAMMING_SECONDS,
 );
 
-/// The kernel has taken the changes with these triggers.
+/// Records the metrics of a sync that has written the changes with these triggers to the kernel.
 pub(super) fn synced(begun: Instant, triggers: Vec<Trigger>) {
     SYNCS.with([]).observe_since(begun);
     let now = Timestamp::now();

@@ -22,7 +22,7 @@ use crate::services::{ServiceInfo, ServicePort};
 
 /// The first version of `nft` that is known to take `numgen` in the key of a named map.
 pub(super) const ENDPOINT_MAPS_SINCE: [u32; 3] = [1, 0, 6];
-/// With a number behind it: the map and the chain of all cluster IPs that have so many endpoints.
+/// The name prefix of the map and the chain for all cluster IPs with the same number of endpoints. That number completes the name.
 const ENDPOINT_MAP: &str = "endpoints-";
 
 /// The table that belongs to the proxy alone.
@@ -45,7 +45,7 @@ fn host_port_rules(ports: &[HostPort], config: &ProxyConfig) -> Ruleset {
 
 struct Builder<'a> {
     config: &'a ProxyConfig,
-    /// `ip` or `ip6`.
+    /// The nftables word for the IP family: `ip` or `ip6`.
     ip: &'static str,
     ruleset: Ruleset,
 }
@@ -63,14 +63,14 @@ impl Builder<'_> {
         }
     }
 
-    /// A local endpoint may reach itself through a Service.
+    /// Adds a local endpoint to the set `hairpins`, so that it can reach itself through a Service.
     fn hairpin(&mut self, ip: IpAddr) {
         self.ruleset
             .element("hairpins", format!("{ip} . {ip}"), String::new());
     }
 
-    /// Puts a cluster IP's endpoints into the map of all that have as many. It has no chain of its own then: both `nft` and the kernel
-    /// go through all chains for every change, but not through the elements of a map.
+    /// Puts a cluster IP's endpoints into the map of all cluster IPs with that number of endpoints. It then needs no chain of its own: both
+    /// `nft` and the kernel go through all chains for every change, but not through the elements of a map.
     fn map_endpoints(&mut self, planned: &PlannedPort, endpoints: &[SocketAddr]) {
         let (ip, count, port) = (self.ip, endpoints.len(), &planned.port);
         let name = format!("{ENDPOINT_MAP}{count}");
@@ -153,7 +153,7 @@ impl Builder<'_> {
         self.dispatch_node_port("service-node-ports", port, &entry);
     }
 
-    /// Without endpoints every address of a Service refuses connections.
+    /// Makes every address of a Service without endpoints refuse connections.
     fn unavailable(&mut self, service: &ServiceInfo, port: &ServicePort) {
         let addresses = [
             &service.cluster_ips,
@@ -166,7 +166,8 @@ impl Builder<'_> {
         self.dispatch_node_port("no-endpoint-node-ports", port, "");
     }
 
-    /// A client outside `loadBalancerSourceRanges` gets no response, also while the others are refused.
+    /// Applies `loadBalancerSourceRanges` to a Service without endpoints: a client outside the ranges gets no response, while other clients
+    /// are refused.
     fn guard_unavailable(&mut self, planned: &PlannedPort) {
         let PlannedPort { service, port, .. } = planned;
         let ranges = planned.source_ranges();
@@ -176,7 +177,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Puts a port at addresses into a set or map.
+    /// Adds an element for the port at each of the addresses to a set or map.
     fn dispatch(&mut self, set: &str, addresses: &[IpAddr], port: &ServicePort, verdict: &str) {
         for ip in addresses {
             let key = format!("{ip} . {} . {}", port.protocol.lowercase(), port.port);
@@ -192,7 +193,7 @@ impl Builder<'_> {
         }
     }
 
-    /// A chain that spreads new connections over endpoints; gives the verdict that leads there.
+    /// Adds a chain that spreads new connections over endpoints, and returns the verdict that leads to it.
     fn balance(
         &mut self,
         names: &Names,
@@ -262,7 +263,7 @@ impl Builder<'_> {
         (remembered, target)
     }
 
-    /// The entry for traffic to NodePorts, external addresses and load balancer addresses.
+    /// Adds the entry point for traffic to NodePorts, external addresses and load balancer addresses.
     fn external(
         &mut self,
         names: &Names,
@@ -287,7 +288,7 @@ impl Builder<'_> {
         format!("goto {chain}")
     }
 
-    /// Puts `loadBalancerSourceRanges` before an entry.
+    /// Puts a check of `loadBalancerSourceRanges` in front of the verdict `entry`, and returns the verdict that leads to the check.
     fn guard(&mut self, names: &Names, ranges: &[String], entry: &str) -> String {
         if ranges.is_empty() {
             return entry.to_owned();

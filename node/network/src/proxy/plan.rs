@@ -1,4 +1,5 @@
-//! What Services and host ports ask for in one address family, for every proxy mode: a pure function of the cluster and this node.
+//! The plan of the proxy for Services and host ports in one address family, independent of the proxy mode: a pure function of the cluster
+//! and this node.
 //!
 //! It must not know rules.
 
@@ -15,19 +16,19 @@ use super::{HostPort, ProxyConfig};
 use crate::family::IpFamily;
 use crate::services::{Key, ServiceInfo, ServicePort, ServiceState, compact};
 
-/// Whether a LoadBalancer Service may have this port at 127.0.0.1. The host's resolver, the agent and the container runtime listen on
-/// the others there.
+/// Returns whether a LoadBalancer Service may use this port at 127.0.0.1. The host's resolver, the agent and the container runtime listen
+/// there on the excluded ports.
 fn is_free_at_localhost(port: u16) -> bool {
     port < 10_000 && port != 53
 }
 
-/// What a plan depends on besides Services and host ports. When it changes, all Services are planned again.
+/// The node's state that a plan depends on besides Services and host ports. When it changes, all Services are planned again.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct NodeState {
     pub(super) zone: String,
-    /// Where this node serves LoadBalancer Services that have no address of their own.
+    /// The addresses at which this node serves LoadBalancer Services that have no address of their own.
     pub(super) addresses: BTreeSet<IpAddr>,
-    /// Whether it serves them at 127.0.0.1 too.
+    /// Whether this node also serves LoadBalancer Services at 127.0.0.1.
     pub(super) at_localhost: bool,
     /// The Services whose `externalIPs` would take the port of a load balancer.
     pub(super) conflicts: BTreeMap<Key, Conflict>,
@@ -35,27 +36,27 @@ pub(super) struct NodeState {
     pub(super) rejected: BTreeSet<Key>,
 }
 
-/// What the proxy does for all Services, or for some.
+/// The proxy's desired behaviour for all Services, or for a subset of them.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Plan {
     pub(super) services: BTreeMap<Key, Vec<PlannedPort>>,
     pub(super) host_ports: Vec<HostPort>,
-    /// Services whose load balancers ask this node.
+    /// The health checks of the Services whose load balancers query this node.
     pub(super) health_checks: BTreeMap<Key, HealthCheck>,
-    /// The Services that it speaks of, with or without ports; `None` for all.
+    /// The Services that this plan covers, with or without ports; `None` for all.
     scope: Option<BTreeSet<Key>>,
 }
 
 /// A port of a Service that has addresses.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct PlannedPort {
-    /// With the addresses and source ranges of this family only.
+    /// The Service, with only the addresses and source ranges of this IP family.
     pub(super) service: Arc<ServiceInfo>,
     pub(super) port: ServicePort,
     pub(super) endpoints: PortEndpoints,
 }
 
-/// What a load balancer asks: whether this node has endpoints of a Service.
+/// A load balancer's health check, which asks whether this node has endpoints of a Service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct HealthCheck {
     pub(super) port: u16,
@@ -123,8 +124,8 @@ impl Plan {
         plan
     }
 
-    /// Takes over a newer plan, at a cost that grows with its scope alone. Gives what was planned before for the Services that differ,
-    /// and the former host ports.
+    /// Merges a newer plan into this one, at a cost that grows only with its scope. Returns the previous plan of the Services that differ,
+    /// and the previous host ports.
     pub(super) fn merge(&mut self, mut newer: Plan) -> Plan {
         let all = || {
             self.services
@@ -159,7 +160,7 @@ impl Plan {
         self.services.get(key).map_or(&[], Vec::as_slice)
     }
 
-    /// Where UDP clients of these Services and of host ports send to.
+    /// Returns the UDP frontends of these Services and of the host ports.
     pub(super) fn udp<'a>(&self, services: impl Iterator<Item = &'a Key>) -> UdpFrontends {
         let mut udp = UdpFrontends::default();
         for planned in services.flat_map(|key| self.ports_of(key)) {
@@ -170,7 +171,7 @@ impl Plan {
     }
 }
 
-/// A Service has rules in the families of its cluster IPs.
+/// Returns whether a Service gets rules in this IP family, which requires a cluster IP of that family.
 fn is_proxied(service: &ServiceInfo, config: &ProxyConfig) -> bool {
     let served_here = |ip| Some(ip) == config.cluster_dns && !service.has_selector;
     let cluster_ip = config.family().address(&service.cluster_ips);
@@ -221,7 +222,7 @@ impl Frontends {
     }
 }
 
-/// A Service as one family sees it. As with kube-proxy, source ranges restrict their own family only.
+/// Returns the Service reduced to the addresses of one IP family. As with kube-proxy, source ranges restrict only their own family.
 fn in_family(
     service: &Arc<ServiceInfo>,
     config: &ProxyConfig,
@@ -267,7 +268,7 @@ fn in_family(
 }
 
 impl HostPort {
-    /// The one address of the node that it is on, unless it is on all.
+    /// Returns the node address that the host port is bound to, or `None` if it is on all addresses.
     pub(super) fn address(&self) -> Option<IpAddr> {
         self.host_ip.filter(|ip| !ip.is_unspecified())
     }
@@ -279,7 +280,7 @@ impl HostPort {
 }
 
 impl PlannedPort {
-    /// Whether anything but the cluster IP leads here.
+    /// Returns whether this port is reachable by anything other than its cluster IP.
     pub(super) fn has_external(&self) -> bool {
         !self.service.external_ips.is_empty()
             || !self.service.load_balancer_ips.is_empty()
@@ -291,7 +292,7 @@ impl PlannedPort {
         self.service.internal_local || (self.has_external() && self.service.external_local)
     }
 
-    /// There is no endpoint: clients are rejected at once.
+    /// Returns whether the port has no endpoint, so that clients are rejected at once.
     pub(super) fn is_unavailable(&self) -> bool {
         self.endpoints.cluster.is_empty() && self.endpoints.local.is_empty()
     }

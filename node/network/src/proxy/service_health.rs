@@ -19,10 +19,10 @@ use super::plan::HealthCheck;
 use crate::agent::NodeAgent;
 use crate::services::Key;
 
-/// How much of the traffic a node can take, for load balancers that weigh.
+/// The response header that tells load balancers with weighting how much of the traffic this node can take.
 const WEIGHT: HeaderName = HeaderName::from_static("x-load-balancing-endpoint-weight");
 
-/// The ports that are open.
+/// The open `healthCheckNodePort` listeners.
 pub(super) struct HealthChecks {
     health: Health,
     agent: Arc<dyn NodeAgent>,
@@ -33,7 +33,7 @@ struct Listener {
     port: u16,
     endpoints: Arc<AtomicUsize>,
     server: JoinHandle<()>,
-    /// Ends the connections that are open.
+    /// A guard that closes the open connections when it is dropped.
     _stop: DropGuard,
 }
 
@@ -52,7 +52,7 @@ impl HealthChecks {
         }
     }
 
-    /// Opens and closes ports as the plan has them. One that is taken is tried again with the next plan.
+    /// Opens and closes health check ports to match the plan. A port that is in use is retried with the next plan.
     pub(super) async fn sync(&mut self, desired: &BTreeMap<Key, HealthCheck>) {
         let stays =
             |key: &Key, open: &Listener| desired.get(key).is_some_and(|w| w.port == open.port);
@@ -123,7 +123,7 @@ struct HandlerState {
     health: Health,
 }
 
-/// kube-proxy's response, to every path.
+/// Answers a health check on any path with kube-proxy's response.
 async fn respond(State(state): State<HandlerState>) -> Response {
     let endpoints = state.endpoints.load(Ordering::Relaxed);
     let healthy = state.health.is_healthy();
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
     use crate::testbed::{Namespace, NoAgent, missing};
 
-    /// What the port says; none if nobody listens.
+    /// Returns the response from a health check port, or `None` if nothing listens there.
     async fn ask(port: u16) -> Option<String> {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).await.ok()?;
         let request = b"GET / HTTP/1.0\r\n\r\n";
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_follow_the_services() {
+    fn health_check_ports_open_move_and_close_with_their_services() {
         if let Some(why) = missing(&["ip"]) {
             testbed_core::skip::because(why);
             return;

@@ -1,4 +1,5 @@
-//! What the proxy goes by between its start and the first lists of Services and pods: the rules of the former run, or a checkpoint.
+//! The state that the proxy uses between its start and the first lists of Services and pods: the rules of the previous run, or a
+//! checkpoint.
 //!
 //! Pure. It must not know the kernel.
 
@@ -20,13 +21,13 @@ pub(crate) struct Saved {
     pub(crate) host_ports: Vec<HostPort>,
 }
 
-/// What is left of the former run.
+/// The proxy's state from the previous run, which is used until Services and pods are listed.
 pub(super) struct Startup {
     services: Option<ServiceState>,
     host_ports: Vec<HostPort>,
-    /// The kernel has its rules. They may be newer than the checkpoint.
+    /// Whether the kernel still has the rules of the previous run. They may be newer than the checkpoint.
     inherited: bool,
-    /// When the saved host ports go; set once Services are listed.
+    /// When the saved host ports expire; set once Services are listed.
     grace_ends: Option<Instant>,
 }
 
@@ -40,19 +41,19 @@ impl Startup {
         }
     }
 
-    /// Somebody has changed the rules. Says whether a checkpoint can restore them.
+    /// Records that another program has changed the rules. Returns whether a checkpoint can restore them.
     pub(super) fn rules_lost(&mut self) -> bool {
         self.inherited = false;
         self.services.is_some()
     }
 
-    /// The Services to write while none are listed; none if the kernel is better left alone.
+    /// Returns the saved Services to write while none are listed, or `None` if the kernel's rules should be left alone.
     pub(super) fn services(&mut self, host_ports: &[HostPort]) -> Option<&ServiceState> {
         self.inherited &= host_ports.iter().all(|port| self.host_ports.contains(port));
         self.services.as_ref().filter(|_| !self.inherited)
     }
 
-    /// Services are listed. Gives the time until the saved host ports go, if there are any.
+    /// Records that Services are listed. Returns the time until the saved host ports expire, if there are any.
     pub(super) fn listed(&mut self, now: Instant) -> Option<Duration> {
         self.services = None;
         // After a reboot the pods have other addresses.
@@ -64,7 +65,8 @@ impl Startup {
         (!self.host_ports.is_empty()).then(|| ends - now)
     }
 
-    /// These ports, and behind them the saved ones of pods. The cluster DNS reports its own at once.
+    /// Returns the `known` host ports, followed by the saved host ports of pods. Those of the cluster DNS are left out, since it reports
+    /// its own at once.
     pub(super) fn host_ports(&self, known: &[HostPort], cluster_dns: &[IpAddr]) -> Vec<HostPort> {
         let key = |port: &HostPort| {
             (

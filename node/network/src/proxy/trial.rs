@@ -9,7 +9,7 @@ use crate::config::Config;
 use crate::error::NetworkError;
 use crate::services::{ServiceInfo, ServiceState, SliceInfo};
 
-/// Changes the caller's network namespace.
+/// Loads sample Service rules to check that the machine supports them. This changes the caller's network namespace.
 pub(crate) async fn trial(config: &Config) -> Result<(), NetworkError> {
     for config in ProxyConfig::of(config).await {
         let plan = Plan::new(

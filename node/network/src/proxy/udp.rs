@@ -1,7 +1,7 @@
-//! Which tracked UDP flows no longer lead where they should: pure.
+//! Decides which tracked UDP flows are stale. Pure.
 //!
-//! A client that keeps its port would be sent for ever to the endpoint that it met first. Frontends are ports of Services and host
-//! ports alike. It must not know how flows are found or forgotten.
+//! A client that keeps its port would be sent forever to the endpoint that it reached first. Frontends are both ports of Services and host
+//! ports. This module must not know how flows are found or deleted.
 //!
 //! Upstream: `pkg/proxy/conntrack/cleanup.go`.
 
@@ -12,7 +12,7 @@ use super::HostPort;
 use super::endpoints::PortEndpoints;
 use crate::services::{Protocol, ServiceInfo, ServicePort};
 
-/// What clients send to.
+/// A destination that UDP clients send to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Frontend {
     Address(SocketAddr),
@@ -20,7 +20,7 @@ enum Frontend {
     Node(u16),
 }
 
-/// Where UDP clients send to and which endpoints may answer them.
+/// The destinations that UDP clients send to, each with the endpoints that may answer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct UdpFrontends(BTreeMap<Frontend, BTreeSet<SocketAddr>>);
 
@@ -62,13 +62,13 @@ impl UdpFrontends {
         self.add(front, [pod].into());
     }
 
-    /// The first of two that are equal wins, as in the rules.
+    /// Adds a frontend with its endpoints. Of two equal frontends the first wins, as in the rules.
     fn add(&mut self, front: Frontend, endpoints: BTreeSet<SocketAddr>) {
         self.0.entry(front).or_insert(endpoints);
     }
 
-    /// Whether there may be flows that are stale now and were not before: an endpoint or a frontend is gone, or has come where there
-    /// was none, and flows that began earlier pass it by.
+    /// Returns whether the change from `before` may have made flows stale: an endpoint or a frontend is gone, or a frontend has its first
+    /// endpoint, which older flows bypass.
     pub(super) fn leaves_flows(&self, before: &UdpFrontends) -> bool {
         let mut old = before.0.iter();
         let lost =
@@ -109,7 +109,7 @@ mod tests {
         text.parse().expect("address")
     }
 
-    /// `10.43.0.5:53` and port 30053 of the node lead to these endpoints, port 5140 to this pod.
+    /// Returns frontends in which `10.43.0.5:53` and node port 30053 lead to `endpoints`, and port 5140 leads to `pod`.
     fn frontends(endpoints: &[&str], pod: Option<&str>) -> UdpFrontends {
         let mut udp = UdpFrontends::default();
         let all: BTreeSet<SocketAddr> = endpoints.iter().map(|e| address(e)).collect();
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn flows_to_what_is_no_endpoint_are_stale() {
+    fn flows_to_addresses_that_are_not_endpoints_are_stale() {
         let before = frontends(&["10.42.0.1:53", "10.42.0.2:53"], Some("10.42.0.7:514"));
         let now = frontends(&["10.42.0.2:53"], Some("10.42.0.8:514"));
         let none = UdpFrontends::default();
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn flows_are_looked_for_when_some_may_be_stale() {
+    fn conntrack_is_scanned_when_flows_may_have_become_stale() {
         let [none, one, two] = [
             &[][..],
             &["10.42.0.1:53"],

@@ -1,4 +1,4 @@
-//! Addresses that are used twice, which no path can make up for. Pure.
+//! Detects address conflicts, which no choice of path can work around. Pure.
 
 use ipnet::IpNet;
 
@@ -45,7 +45,8 @@ pub(crate) fn overlapping_network(
     })
 }
 
-/// A node that is not Ready may be a former name of this machine.
+/// Returns the first address or pod CIDR conflict with another Ready node. A node that is not Ready is ignored, since it may be a former
+/// name of this machine.
 fn with_another_node(config: &RoutesConfig, nodes: &Nodes) -> Option<NetworkError> {
     let own = nodes.get(&config.node_name)?;
     let reached: Vec<&String> = others(nodes, config).map(|(name, ..)| name).collect();

@@ -10,7 +10,7 @@ use crate::error::NetworkError;
 use crate::family::IpFamily;
 use crate::kernel::netlink::{Address, Observed, step};
 
-/// A device as it should be.
+/// The desired state of a tunnel device.
 pub(super) struct Device<'a> {
     pub(super) name: &'static str,
     /// The kernel module that it needs.
@@ -23,7 +23,7 @@ pub(super) struct Device<'a> {
 }
 
 impl Device<'_> {
-    /// Makes it or changes what differs; gives its index.
+    /// Creates the device or corrects what differs, and returns its index.
     pub(super) async fn ensure(
         self,
         handle: &Handle,
@@ -73,7 +73,8 @@ impl Device<'_> {
     }
 }
 
-/// Probes, and packets of a node that has changed its path first, come through a tunnel that the route back does not take.
+/// Loosens the reverse path filter of a tunnel device. Probes, and packets of a node that has changed its path first, arrive through a
+/// tunnel that the return route does not use.
 fn loosen_reverse_path_filter(device: &str) -> Result<(), NetworkError> {
     let path = format!("/proc/sys/net/ipv4/conf/{device}/rp_filter");
     if std::fs::read_to_string(&path).is_ok_and(|value| value.trim() == "2") {

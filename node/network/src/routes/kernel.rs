@@ -25,7 +25,7 @@ use crate::kernel::table_watch::TableWatch;
 
 const FAMILIES: [IpFamily; 2] = [IpFamily::V4, IpFamily::V6];
 
-/// Has what the last round found, whether it failed or not.
+/// Reconciles tunnel devices and routes, and keeps the results of the last round, whether it failed or not.
 pub(super) struct Reconciler<'a> {
     config: &'a RoutesConfig,
     handle: Handle,
@@ -57,8 +57,8 @@ impl Reconciler<'_> {
         })
     }
 
-    /// A step that fails, or a node that cannot be reached, does not hold up the others. The result has only failures that no
-    /// other node can cause; the rest are in the plan.
+    /// Reconciles the tunnel devices and routes once. A step that fails, or an unreachable node, does not block the others. The result has
+    /// only failures that no other node can cause; the rest are in the plan.
     pub(super) async fn round(
         &mut self,
         nodes: &Nodes,
@@ -187,7 +187,7 @@ impl Reconciler<'_> {
         Ok(())
     }
 
-    /// A device that is no longer needed stays: another node may still send to it.
+    /// Reconciles the VXLAN device of one IP family. A device that is no longer needed is kept, since another node may still send to it.
     async fn vxlan(
         &self,
         family: IpFamily,

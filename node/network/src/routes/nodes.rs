@@ -1,6 +1,6 @@
-//! What routes need to know of each Node object, from a watch.
+//! The network information of each Node object that routes depend on, from a watch.
 //!
-//! It must not know the kernel.
+//! This module must not know the kernel.
 
 use std::collections::BTreeMap;
 use std::iter::once;
@@ -17,7 +17,8 @@ use tokio::sync::watch;
 
 use super::publish::{Annotations, Published};
 
-/// Where a node's pods are. `pod_cidr` and `address` are of IPv4 where the node has it: 0.2 reads these two from the checkpoint.
+/// A node's pod CIDRs and addresses. `pod_cidr` and `address` are IPv4 if the node has IPv4, because version 0.2 reads these two from the
+/// checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeNetwork {
     #[serde(with = "crate::as_text::one")]
@@ -39,13 +40,13 @@ pub(crate) struct NodeNetwork {
 pub(crate) type Nodes = BTreeMap<String, NodeNetwork>;
 
 impl NodeNetwork {
-    /// IPv4 first.
+    /// Returns the node's pod CIDRs, IPv4 first.
     pub(super) fn pod_cidrs(&self) -> Vec<IpNet> {
         let all = once(&self.pod_cidr).chain(&self.other_pod_cidrs);
         all.map(IpNet::trunc).collect()
     }
 
-    /// IPv4 first.
+    /// Returns the node's InternalIPs, IPv4 first.
     pub(crate) fn internal_ips(&self) -> Vec<IpAddr> {
         once(&self.address)
             .chain(&self.other_addresses)
@@ -53,7 +54,7 @@ impl NodeNetwork {
             .collect()
     }
 
-    /// Those of its `--network-interface`, or else its InternalIPs; IPv4 first.
+    /// Returns the addresses of the node's `--network-interface`, or else its InternalIPs; IPv4 first.
     pub(super) fn addresses(&self) -> Vec<IpAddr> {
         if self.annotations.addresses.is_empty() {
             return self.internal_ips();
@@ -88,8 +89,8 @@ impl NodeNetwork {
 /// Pairs of a node's InternalIP and another address that the node itself sends from.
 pub(crate) type NodeAliases = Vec<(IpAddr, IpAddr)>;
 
-/// A node calls Services from the address of its bridge, and sends into a tunnel from the address of that device. One that answers no
-/// probes may have given these to pods.
+/// Returns the additional source addresses of nodes: a node calls Services from the address of its bridge, and sends into a tunnel from the
+/// address of that device. A node that answers no probes is skipped, since it may have given these addresses to pods.
 pub(crate) fn aliases(nodes: &Nodes) -> NodeAliases {
     let mut aliases = Vec::new();
     for node in nodes
@@ -111,7 +112,7 @@ pub(crate) fn aliases(nodes: &Nodes) -> NodeAliases {
     aliases
 }
 
-/// The first of each family, IPv4 first.
+/// Returns the first item of each IP family, IPv4 first.
 pub(super) fn one_per_family<T>(all: impl Iterator<Item = T>, ip: fn(&T) -> IpAddr) -> Vec<T> {
     let mut all: Vec<T> = all.collect();
     all.sort_by_key(|item| ip(item).is_ipv6());
@@ -119,7 +120,7 @@ pub(super) fn one_per_family<T>(all: impl Iterator<Item = T>, ip: fn(&T) -> IpAd
     all
 }
 
-/// Lists and watches the nodes, for ever. `stored` gets what the object of this node says.
+/// Lists and watches the nodes forever. `stored` receives the network information that is in this node's own Node object.
 pub(crate) async fn watch_nodes(
     client: kube::Client,
     own_name: &str,

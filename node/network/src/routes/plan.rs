@@ -18,34 +18,34 @@ use crate::kernel::netlink::{Link, Observed, Route};
 
 /// Marks routes as ours in the kernel's table; no routing daemon has this number.
 pub(super) const PROTOCOL: RouteProtocol = RouteProtocol::Other(88);
-/// The metric of the routes that reject pods' packets for which there is no other route, and by which those are known.
+/// The metric that identifies our `unreachable` routes, which reject pods' packets that have no other route.
 pub(super) const UNREACHABLE_METRIC: u32 = 8888;
-/// IPv6 allows no less, and a device with less loses its IPv6 routes.
+/// The minimum MTU of IPv6. A device with a smaller MTU loses its IPv6 routes.
 pub(super) const MIN_IPV6_MTU: u32 = 1280;
 
 /// Where the list of nodes is from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
     Api,
-    /// It may be older than the kernel's routes: only missing ones are added.
+    /// The nodes are from the checkpoint, which may be older than the kernel's routes, so only missing routes are added.
     Checkpoint,
 }
 
-/// The kernel's route to each address of other nodes that it has one to.
+/// The kernel's route to each address of another node, for the addresses that have a route.
 pub(super) type Underlay = BTreeMap<IpAddr, Route>;
 
 /// A way to the pods of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Path {
-    /// Via the node itself, which is on a link of this one.
+    /// A direct route via the other node, which shares a link with this node.
     Direct,
-    /// To this address of the node.
+    /// A VXLAN tunnel to this address of the other node.
     Vxlan(IpAddr),
     WireGuard,
 }
 
 impl Path {
-    /// The bytes that it puts around a packet.
+    /// Returns the encapsulation overhead of this path, in bytes per packet.
     pub(super) fn overhead(self) -> u32 {
         match self {
             Path::Direct => 0,
@@ -76,17 +76,17 @@ pub(super) enum State {
     #[default]
     Unknown,
     Working,
-    /// On no path, for less time than a restart may take.
+    /// The node answers on no path, but for less time than a restart may take.
     Silent,
     Broken,
 }
 
-/// What probes have shown about a node.
+/// The results of probing another node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Finding {
-    /// The last that worked.
+    /// The last path that worked.
     pub(super) path: Option<Path>,
-    /// Where that path carries less than the link.
+    /// The path's MTU, if it is smaller than the link's.
     pub(super) mtu: Option<u32>,
     #[serde(skip)]
     pub(super) state: State,
@@ -98,15 +98,15 @@ pub(super) type Findings = BTreeMap<String, Finding>;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Peer {
     pub(super) name: String,
-    /// Those of the families that this node has too.
+    /// The peer's pod CIDRs in the IP families that this node has too.
     pub(super) pod_cidrs: Vec<IpNet>,
-    /// That of its VXLAN devices.
+    /// The MAC address of the peer's VXLAN devices.
     pub(super) mac: [u8; 6],
-    /// Its addresses on links of this node, each with the device.
+    /// The peer's addresses on links of this node, each with the index of the device.
     pub(super) next_hops: Vec<(IpAddr, Option<u32>)>,
-    /// The best first.
+    /// The possible paths to the peer, the best first.
     pub(super) candidates: Vec<Candidate>,
-    /// Its addresses that a route leads to, the likeliest first.
+    /// The peer's addresses to which there is a route, the most likely to work first.
     pub(super) endpoints: Vec<IpAddr>,
     pub(super) public_key: Option<String>,
     pub(super) is_probed: bool,
@@ -132,7 +132,7 @@ impl Peer {
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) peers: Vec<Peer>,
-    /// What on this node keeps it from others, and cannot be another machine's doing. It makes the node NotReady.
+    /// A problem on this node that keeps it from reaching others, and that another machine cannot have caused. It makes the node NotReady.
     pub(super) problem: Option<NetworkError>,
     /// Why some node cannot be reached. A peer's power cut can take a link's carrier, and with it its addresses and routes.
     pub(super) unreachable: Option<NetworkError>,
@@ -162,7 +162,8 @@ pub(crate) fn pod_mtu(config: &Config, observed: &Observed) -> Option<u32> {
     ))
 }
 
-/// Where a path carries less than IPv6 demands, the tunnel's packets are fragmented.
+/// Returns the MTU to use for a path, which is at least the minimum of IPv6 if pods have IPv6. On a path that carries less, the tunnel's
+/// packets are fragmented.
 pub(super) fn usable_mtu(mtu: u32, pod_cidrs: &[IpNet]) -> u32 {
     match IpFamily::V6.cidr(pod_cidrs) {
         Some(_) => mtu.max(MIN_IPV6_MTU),
@@ -178,7 +179,8 @@ fn link_with<'a>(addresses: &[IpAddr], observed: &'a Observed) -> Option<&'a Lin
     )
 }
 
-/// The other nodes, each with its addresses. Behind NAT two nodes may have one InternalIP, which then leads nowhere.
+/// Returns the other nodes, each with its addresses. An address that this node has too is left out: behind NAT two nodes may share an
+/// InternalIP, which then leads nowhere.
 pub(super) fn others<'a>(
     nodes: &'a Nodes,
     config: &'a RoutesConfig,
@@ -359,7 +361,7 @@ pub(super) fn clear_text_changes(
     (stale.collect(), missing.map(route).collect())
 }
 
-/// `routed` are its addresses with the kernel's route to each, the InternalIPs first.
+/// Builds the peer entry for another node. `routed` has its addresses with the kernel's route to each, the InternalIPs first.
 fn peer(
     backend: Backend,
     node: &NodeNetwork,

@@ -27,23 +27,23 @@ use crate::family::IpFamily;
 
 /// The UDP port of probes and their answers.
 pub(crate) const PORT: u16 = cluster_settings::ports::PROBES;
-/// Source ports are random, from this one up. Each packet is then a new flow, as a pod's connection is: a stateful firewall must not
-/// take it for the reply to one of the other node.
+/// The lowest of the random source ports of probes. With random ports each packet is a new flow, as a pod's connection is, so a stateful
+/// firewall does not take it for a reply to the other node's probe.
 const FIRST_SOURCE_PORT: u16 = 0xc000;
 /// The time between two checks of a node in a small cluster.
 const MIN_PERIOD: Duration = Duration::from_secs(10);
-/// In a larger one, a node checks one other in this time.
+/// The interval at which a node checks one other node in a large cluster.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The most nodes that are sent probes in one second, whatever happens.
 const MAX_PER_SECOND: usize = 64;
-/// Packets to a node that is down wait in the socket until ARP gives up, and must not hold up others.
+/// The size of the probe socket's buffer. Packets to a node that is down wait in it until ARP gives up, and must not block others.
 const BUFFER_BYTES: usize = 4 << 20;
 const MAGIC: [u8; 4] = *b"xbp1";
 const MESSAGE_BYTES: usize = 14;
-/// The kind of a message that is no probe; the others name a path.
+/// The message kind of an answer to a probe. The other kinds are probes and name a path.
 const ANSWER: u8 = 0;
 
-/// Who probes whom.
+/// This node's pod CIDRs, and the peers that it probes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Targets {
     /// This node's podCIDRs; none while it lacks their gateway addresses.
@@ -51,7 +51,7 @@ pub(super) struct Targets {
     pub(super) peers: Vec<Peer>,
 }
 
-/// The address of the bridge at the node whose pods have this network.
+/// Returns the bridge address of the node that has this pod CIDR.
 pub(super) fn address(pod_cidr: IpNet) -> IpAddr {
     match pod_cidr.network() {
         IpAddr::V4(ip) => Ipv4Addr::from(ip.to_bits() | 1).into(),
@@ -149,7 +149,7 @@ fn checksum(bytes: &[u8]) -> [u8; 2] {
 struct Sockets {
     own: Vec<IpNet>,
     listeners: Vec<UdpSocket>,
-    /// By family: one that takes whole IP packets and sends them via the address given, and one for VXLAN packets.
+    /// Two sockets for each IP family: one that sends complete IP packets via a given address, and one for VXLAN packets.
     senders: BTreeMap<IpFamily, [std::net::UdpSocket; 2]>,
 }
 
@@ -192,7 +192,7 @@ impl Sockets {
         Ok(sockets)
     }
 
-    /// What cannot be sent is as lost.
+    /// Sends a probe or an answer to a peer over one path. A packet that cannot be sent is treated as lost.
     fn send(&self, peer: &Peer, pods: IpNet, by: Candidate, message: Message) -> Option<usize> {
         let own = IpFamily::of(pods.addr()).cidr(&self.own)?;
         let packet = message.packet(address(own), address(pods), by.mtu);
@@ -264,7 +264,7 @@ impl Prober {
         }
     }
 
-    /// Sends what is due, the longest due first.
+    /// Sends the probes that are due, the most overdue first.
     fn tick(&mut self, now: Instant) {
         let count = u32::try_from(self.surveys.len()).unwrap_or(u32::MAX);
         let period = MIN_PERIOD.max(CHECK_INTERVAL * count);

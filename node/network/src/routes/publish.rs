@@ -1,6 +1,6 @@
-//! What a node tells others in its Node object: annotations for their agents, and a condition for people.
+//! Publishes this node's network information in its Node object: annotations for other agents, and a condition for people.
 //!
-//! Each is a patch of its own keys, so the heartbeat's conditions are never touched.
+//! Each write patches only its own keys, so the heartbeat's conditions are never touched.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -27,26 +27,26 @@ const PUBLIC_KEY: &str = "xebec.io/wireguard-public-key";
 const ANNOUNCED: &str = "xebec.io/announced-addresses";
 const SERVED: &str = "xebec.io/load-balancer-addresses";
 const CONDITION: &str = "PodNetworkDegraded";
-/// How many nodes the condition names.
+/// The maximum number of unreachable nodes that the condition's message names.
 const MAX_NAMED: usize = 5;
 /// The shortest time between two writes.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What other agents need to know.
+/// The Node annotations that other agents need in order to reach this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Annotations {
-    /// An agent of 0.2 has none.
+    /// The node's network backend. An agent of version 0.2 does not publish it.
     pub(super) backend: Option<String>,
     pub(super) answers_probes: bool,
-    /// Those of `--network-interface`.
+    /// The addresses of the node's `--network-interface`.
     pub(super) addresses: Vec<IpAddr>,
     pub(super) public_key: Option<String>,
 }
 
 impl Annotations {
-    /// A malformed value counts as none.
+    /// Reads the network annotations of a Node. A malformed value is treated as missing.
     pub(super) fn of(node: &Node) -> Annotations {
         let get = |key| node.metadata.annotations.as_ref()?.get(key);
         let addresses = get(ADDRESSES).into_iter().flat_map(|all| all.split(','));
@@ -71,12 +71,12 @@ impl Annotations {
     }
 }
 
-/// What the load balancer controller needs to know.
+/// The information that this node publishes for the load balancer controller.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Balancing {
     /// The pool addresses that this node holds.
     pub(crate) announced: BTreeSet<IpAddr>,
-    /// Whether it serves Services at its InternalIP also if their status does not list it.
+    /// Whether the node serves Services at its InternalIP even if their status does not list that address.
     pub(crate) at_internal_ip: bool,
 }
 
@@ -98,16 +98,16 @@ impl Balancing {
     }
 }
 
-/// This node's part of its object.
+/// The network information that this node publishes in its Node object.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Published {
     pub(super) annotations: Annotations,
     balancing: Balancing,
-    /// The nodes whose pods this one does not reach. They are not written to the object.
+    /// The nodes whose pods this node cannot reach. They are not written to the Node object.
     pub(crate) silent_nodes: BTreeSet<String>,
-    /// The message of the condition while it is true.
+    /// The message of the Node condition that reports broken paths, while that condition is true.
     pub(super) broken: Option<String>,
-    /// Whether every path has a verdict. Until then, as after a restart, the condition is not cleared.
+    /// Whether probing has reached a result for every path. Until then, as after a restart, the condition is not cleared.
     pub(super) is_settled: bool,
 }
 
@@ -147,7 +147,7 @@ impl Published {
     }
 }
 
-/// The message of the condition, while it is true.
+/// Returns the message of the Node condition that reports unreachable nodes, or `None` if that condition is false.
 pub(super) fn degradation(plan: &Plan, findings: &Findings) -> Option<String> {
     // Every node lacks its key for a moment when it joins.
     let error = plan
@@ -195,7 +195,7 @@ fn describe(path: Path, peer: &Peer) -> String {
     }
 }
 
-/// Makes the node's object say what `desired` has, for ever.
+/// Keeps this node's Node object in sync with `desired`, forever.
 pub(crate) async fn publish(
     client: kube::Client,
     name: &str,
@@ -238,7 +238,7 @@ pub(crate) async fn publish(
     }
 }
 
-/// Says whether something differed.
+/// Patches the Node object where `own` differs from `stored`, and returns whether anything differed.
 async fn write(
     nodes: &Api<Node>,
     name: &str,

@@ -7,15 +7,15 @@ use crate::kernel::ruleset::{Ruleset, full};
 
 pub(super) const TABLE: &str = "xebec-tunnel";
 
-/// Lowers the segment size that either end offers to what the routes to both ends carry. A client outside of the cluster may never
-/// get the ICMP message that tells it so.
+/// The rule that lowers the TCP segment size that either end offers to what the routes to both ends carry. A client outside the cluster may
+/// never get the ICMP message about the path MTU.
 const CLAMP_MSS: &str = "tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu";
 
 pub(super) fn deletion() -> String {
     format!("table inet {TABLE}\ndelete table inet {TABLE}\n")
 }
 
-/// A replacement of the whole table.
+/// Renders the rules as a replacement of the whole nftables table.
 pub(super) fn render(config: &RoutesConfig) -> String {
     if config.backend == Backend::None {
         return deletion();

@@ -1,7 +1,7 @@
-//! Finds the best path to one node that works, then its MTU, and then checks it now and then.
+//! Finds the best working path to one node, then its MTU, and then checks it periodically.
 //!
-//! A probe is answered by the kind of path that it came by, whatever the routes say. So the two nodes see the same, and reach the same
-//! verdict without agreeing on it. Pure: it must not know packets.
+//! A probe is answered over the kind of path that it arrived on, regardless of the routes. So both nodes see the same, and reach the same
+//! result without negotiating. Pure: it must not know packets.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,11 +14,11 @@ use super::plan::{Candidate, Finding, Path, Peer, State};
 pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a probe is sent before it counts as lost.
 const ATTEMPTS: u8 = 3;
-/// A node that is silent for longer is not merely restarting.
+/// How long a node may be silent before its path counts as broken, and the node not as merely restarting.
 const BROKEN_AFTER: Duration = Duration::from_secs(15);
-/// After this many checks, a better path or a larger MTU is looked for again.
+/// The number of checks after which a better path or a larger MTU is looked for again.
 const CHECKS_PER_SURVEY: u8 = 30;
-/// MTUs that networks have: jumbo frames of clouds, Ethernet, PPPoE, and the usual tunnels.
+/// Common MTUs of networks: jumbo frames of clouds, Ethernet, PPPoE, and the usual tunnels.
 const MTUS: [u32; 14] = [
     9000, 8896, 1500, 1492, 1480, 1460, 1450, 1440, 1420, 1400, 1380, 1350, 1300, 1280,
 ];
@@ -27,24 +27,24 @@ const MTUS: [u32; 14] = [
 enum Phase {
     /// Small probes on every path.
     Paths,
-    /// Probes of every size on the best.
+    /// Probes of every size on the best path.
     Sizes,
     /// One probe of the largest size that worked.
     Check,
 }
 
-/// What is known of one node, and what is being tried.
+/// The state of probing one node: the results so far, and the probes in progress.
 #[derive(Debug)]
 pub(super) struct Survey {
     pub(super) peer: Peer,
     pub(super) finding: Finding,
     pub(super) due: Instant,
-    /// Tells answers to these probes from older and from forged ones.
+    /// The nonce that distinguishes answers to the current probes from older and forged answers.
     pub(super) nonce: u64,
     phase: Phase,
     /// The probes of this phase, the best first. An MTU of 0 is a probe without padding.
     options: Vec<Candidate>,
-    /// Positions in `options`, and whether by IPv4.
+    /// The probes that were answered: the index in `options`, and whether the answer was over IPv4.
     answered: BTreeSet<(usize, bool)>,
     attempts: u8,
     checks: u8,
@@ -69,7 +69,8 @@ impl Survey {
         survey
     }
 
-    /// The probes to send now that it is due. `period` is the time between two checks; `nonce` is for a new phase.
+    /// Advances the survey when it is due, and returns the probes to send. `period` is the time between two checks; `nonce` is used if a
+    /// new phase begins.
     pub(super) fn advance(&mut self, now: Instant, period: Duration, nonce: u64) -> &[Candidate] {
         if self.attempts == ATTEMPTS || self.works(0) {
             self.conclude(now, period);
@@ -92,14 +93,14 @@ impl Survey {
         }
     }
 
-    /// A silent node has spoken: it is asked again at once.
+    /// Records that a packet came from the node. If it was silent, it is probed again at once.
     pub(super) fn heard(&mut self, now: Instant) {
         if self.silent_since.is_some() && self.attempts == 0 {
             self.due = self.due.min(now);
         }
     }
 
-    /// A path must carry every family.
+    /// Returns whether the probe at index `option` was answered in every IP family.
     fn works(&self, option: usize) -> bool {
         let mut families = self.peer.pod_cidrs.iter().map(|cidr| cidr.addr().is_ipv4());
         families.all(|is_ipv4| self.answered.contains(&(option, is_ipv4)))
@@ -165,7 +166,7 @@ impl Survey {
     }
 }
 
-/// From what the link carries down to a probe without padding.
+/// Returns the probe sizes to try on a path, from `largest`, which the link carries, down to a probe without padding.
 fn sizes(path: Path, largest: u32) -> Vec<Candidate> {
     let smaller = MTUS
         .iter()

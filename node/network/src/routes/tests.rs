@@ -9,7 +9,7 @@ use super::nodes::upsert;
 use super::*;
 use crate::testbed::{Namespace, missing};
 
-/// Name, podCIDR and address of each.
+/// Builds nodes from the name, podCIDR and address of each.
 fn nodes(all: &[(&str, &str, &str)]) -> Nodes {
     let mut nodes = Nodes::new();
     for (name, cidr, address) in all {
@@ -20,7 +20,7 @@ fn nodes(all: &[(&str, &str, &str)]) -> Nodes {
     nodes
 }
 
-/// One round; gives this node's own failure, or else that of a peer.
+/// Runs one reconciliation round, and returns this node's own failure, or else that of a peer.
 fn round(node: &Namespace, own: &'static str, nodes: Nodes, source: Source) -> String {
     node.block_on(move || async move {
         let config = RoutesConfig {
@@ -49,7 +49,7 @@ fn a_node_that_lost_its_network_is_forgotten() {
 }
 
 #[test]
-fn the_kernel_follows_nodes_and_links() {
+fn kernel_routes_follow_changes_of_nodes_and_links() {
     if let Some(reason) = missing(&["ip", "bridge", "nft"]) {
         testbed_core::skip::because(reason);
         return;
@@ -112,7 +112,7 @@ fn the_kernel_follows_nodes_and_links() {
 }
 
 #[test]
-fn the_checkpoint_has_what_0_2_reads() {
+fn checkpoint_keeps_the_fields_that_version_0_2_reads() {
     let node = json!({"metadata": {"name": "a"}, "spec": {"podCIDRs": ["fd42::/64", "10.42.0.0/24"]},
         "status": {"addresses": [{"type": "InternalIP", "address": "fd00::1"}, {"type": "InternalIP", "address": "192.0.2.1"}]}});
     let mut all = Nodes::new();
@@ -126,7 +126,7 @@ fn the_checkpoint_has_what_0_2_reads() {
 }
 
 #[test]
-fn only_a_key_gets_into_the_configuration_of_wireguard() {
+fn only_a_valid_key_is_accepted_for_the_wireguard_configuration() {
     let body = "A".repeat(42);
     assert!(wireguard::is_key(&format!("{body}A=")));
     for text in [

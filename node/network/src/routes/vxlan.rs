@@ -19,12 +19,12 @@ use super::device::Device;
 use super::plan::Peer;
 use crate::family::IpFamily;
 
-/// Which virtual network the packets belong to.
+/// The VXLAN network identifier of the tunnel's packets.
 pub(super) const VNI: u8 = 88;
 /// The UDP port that all nodes listen on.
 pub(super) const PORT: u16 = cluster_settings::ports::VXLAN;
 
-/// The device for nodes' addresses of a family. Either carries pods' packets of both.
+/// Returns the name of the VXLAN device for node addresses of the `underlay` family. Either device carries pod packets of both families.
 pub(super) fn device(underlay: IpFamily) -> &'static str {
     match underlay {
         IpFamily::V4 => "xebec-vxlan",
@@ -38,7 +38,7 @@ pub(super) fn overhead(underlay: IpFamily) -> u32 {
     ip + 8 + 8 + 14
 }
 
-/// The next hop towards a node's pods. IPv6 wants one outside their network.
+/// Returns the next hop towards a node's pods. IPv6 requires a next hop outside the pods' network.
 pub(super) fn gateway(pod_cidr: IpNet, mac: [u8; 6]) -> IpAddr {
     let [a, b, c, d, e, f] = mac;
     match pod_cidr {
@@ -65,8 +65,8 @@ pub(super) fn gateway(pod_cidr: IpNet, mac: [u8; 6]) -> IpAddr {
     }
 }
 
-/// The tunnel's MAC address at the node whose pods have these networks, IPv4 first. It is locally administered, no multicast, and not
-/// what the bridges have.
+/// Returns the tunnel's MAC address at the node with these pod CIDRs (IPv4 first). It is locally administered, unicast, and differs from
+/// that of the bridges.
 pub(super) fn mac(pod_cidrs: &[IpNet]) -> [u8; 6] {
     match pod_cidrs.first() {
         Some(IpNet::V4(cidr)) => {
@@ -86,7 +86,7 @@ pub(super) fn mac(pod_cidrs: &[IpNet]) -> [u8; 6] {
     }
 }
 
-/// The payload of the UDP packet that a device would make of an IP packet.
+/// Wraps an IP packet as a VXLAN device would, and returns the payload of the UDP packet.
 pub(super) fn encapsulate(from: [u8; 6], to: [u8; 6], packet: &[u8]) -> Vec<u8> {
     let is_ipv4 = packet.first().is_some_and(|byte| byte >> 4 == 4);
     let ether_type = if is_ipv4 { [0x08, 0x00] } else { [0x86, 0xdd] };
@@ -100,7 +100,7 @@ pub(super) fn encapsulate(from: [u8; 6], to: [u8; 6], packet: &[u8]) -> Vec<u8> 
     .concat()
 }
 
-/// The device of the node whose pods have the networks `own`.
+/// Returns the desired VXLAN device of the node whose pod CIDRs are `own`.
 pub(super) fn desired(underlay: IpFamily, own: &[IpNet], mtu: u32) -> Device<'_> {
     let name = device(underlay);
     let mut request = LinkVxlan::new(name, VNI.into()).port(PORT).learning(false);
@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ends_follow_from_the_network_of_pods() {
+    fn tunnel_mac_and_gateway_are_derived_from_the_pod_cidr() {
         let [v4, v6] =
             ["10.42.3.0/24", "fd42:0:0:3::/64"].map(|cidr| cidr.parse().expect("a network"));
         assert_eq!(mac(&[v4, v6]), [0x0e, 0x58, 10, 42, 3, 0]);

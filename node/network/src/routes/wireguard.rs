@@ -24,23 +24,23 @@ use crate::kernel::program::{complaint, feed};
 pub(super) const DEVICE: &str = "xebec-wg";
 /// The UDP port that all nodes listen on.
 pub(super) const PORT: u16 = cluster_settings::ports::WIREGUARD;
-/// IPv6, UDP and WireGuard headers, in bytes: an endpoint may change its family.
+/// The bytes that WireGuard adds to a packet: IPv6, UDP and WireGuard headers. IPv6 is assumed, since an endpoint may change its family.
 pub(super) const OVERHEAD: u32 = 40 + 8 + 32;
 /// How long an endpoint is tried before the node's next address. The kernel repeats a handshake every 5 s.
 pub(super) const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(12);
-/// Keeps the mapping of a NAT, and lets the node behind it speak first.
+/// The WireGuard keepalive interval. It keeps a NAT's mapping open, and lets the node behind the NAT send first.
 const KEEPALIVE_SECONDS: &str = "25";
 /// A session ends after this many seconds without a handshake.
 const SESSION_SECONDS: u64 = 180;
 
-/// Whether it is 32 bytes in canonical base64. Nothing else gets into a configuration.
+/// Returns whether `text` is a WireGuard key: 32 bytes in canonical base64. Nothing else is written to a configuration.
 pub(super) fn is_key(text: &str) -> bool {
     let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/".contains(byte);
     matches!(text.as_bytes(), [body @ .., last, b'=']
         if body.len() == 42 && body.iter().all(is_base64) && b"AEIMQUYcgkosw048".contains(last))
 }
 
-/// The device of the node whose pods have the networks `own`.
+/// Returns the desired WireGuard device of the node whose pod CIDRs are `own`.
 pub(super) fn desired(own: &[IpNet], mtu: u32) -> Device<'_> {
     let request = LinkWireguard::new(DEVICE).build();
     Device {
@@ -67,7 +67,7 @@ pub(super) async fn wg(arguments: &[&str], input: &str) -> Result<String, Networ
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// This node's side.
+/// This node's WireGuard key and state.
 pub(super) struct WireGuard {
     private_key: String,
     pub(super) public_key: String,
@@ -76,7 +76,7 @@ pub(super) struct WireGuard {
 }
 
 impl WireGuard {
-    /// Reads the private key, or makes one. A lost key costs nothing: the other nodes follow the annotation.
+    /// Reads the private key, or generates one. Losing the key is harmless, since the other nodes follow the annotation.
     pub(super) async fn open(agent_dir: &Path) -> Result<WireGuard, NetworkError> {
         let path = agent_dir.join("network/wireguard.key");
         let mut private_key = std::fs::read_to_string(&path)
@@ -100,7 +100,7 @@ impl WireGuard {
         })
     }
 
-    /// Changes what differs; other peers are removed if `prune`. Says whether a handshake is awaited.
+    /// Updates the WireGuard peers that differ, and removes other peers if `prune`. Returns whether a handshake is pending.
     pub(super) async fn set_peers(
         &mut self,
         peers: &[Peer],

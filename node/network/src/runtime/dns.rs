@@ -59,7 +59,8 @@ async fn run(shared: Arc<Shared>) -> TaskResult {
     serve(true).await
 }
 
-/// What leads questions to the cluster DNS where another program has its port, as a DNS server for the local network does.
+/// Returns the host ports that redirect queries to the cluster DNS if another program has its port, as a DNS server for the local network
+/// does.
 fn redirects(dns: &Supervisor) -> Vec<HostPort> {
     let all = dns.ports().flat_map(|(address, (udp, tcp))| {
         [(address, Protocol::Udp, udp), (address, Protocol::Tcp, tcp)]

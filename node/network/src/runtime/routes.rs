@@ -27,7 +27,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Runs beside another CNI provider too, to remove what an earlier backend has left.
+    /// Runs the task that keeps routes to other nodes. It also runs beside another CNI provider, to remove what an earlier backend has
+    /// left.
     pub(super) async fn routes(self: Arc<Self>) -> TaskResult {
         let outputs = Outputs {
             check: self.check("routes", KERNEL_FIX),

@@ -9,7 +9,8 @@ use super::{KERNEL_FIX, Shared, TaskResult, supervise};
 use crate::config::Backend;
 use crate::proxy::{self, ProxyConfig, ProxyInputs};
 
-/// With the proxy turned off its rules are still kept, without Services: host ports are among them.
+/// Starts the service proxy's tasks. With the proxy turned off, its rules are still kept without Services, because they include the host
+/// ports.
 pub(super) fn start(tasks: &TaskTracker, shared: &Arc<Shared>) {
     let config = &shared.network.config;
     if config.cluster_dns.is_empty() {

@@ -19,13 +19,13 @@ use tokio::sync::watch;
 use super::model::{Key, Service, ServiceInfo, SliceInfo};
 use super::state::ServiceState;
 
-/// With more changed Services than this, all count as changed.
+/// The number of changed Services above which all Services count as changed.
 const MAX_CHANGED: usize = 10_000;
 
-/// Triggers beyond so many are not measured.
+/// The maximum number of change triggers that are kept for the latency metric. Further triggers are not measured.
 const MAX_TRIGGERS: usize = 1000;
 
-/// When the pod or Service changed for which an EndpointSlice was written.
+/// The time of the pod or Service change that caused an EndpointSlice to be written.
 #[derive(Debug)]
 pub(crate) struct Trigger {
     pub(crate) family: &'static str,
@@ -36,7 +36,7 @@ pub(crate) struct Trigger {
 #[derive(Debug)]
 pub struct ServiceCache {
     state: RwLock<ServiceState>,
-    /// What the masters say, while `state` has the endpoints that the node computes itself.
+    /// The state from the masters, which is set aside while `state` has the endpoints that the node computes itself.
     masters: Mutex<Option<ServiceState>>,
     progress: watch::Sender<Progress>,
     /// The Services that changed since [`Self::take_changed`]; `None` if any may have.
@@ -44,21 +44,21 @@ pub struct ServiceCache {
     triggers: Mutex<Vec<Trigger>>,
 }
 
-/// How far the cache is.
+/// The sync progress of the Service cache.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Progress {
     /// Grows with every change of the state.
     pub(crate) generation: u64,
     services_listed: bool,
     slices_listed: bool,
-    /// The state was filled during an outage.
+    /// Whether the state was restored from the checkpoint during an outage.
     restored: bool,
-    /// The node has changed endpoints, so the rules that the former run left in the kernel are wrong.
+    /// Whether the node has changed endpoints, so that the rules which the previous run left in the kernel are wrong.
     corrected: bool,
 }
 
 impl Progress {
-    /// Whether proxy and DNS must go by the state. Before that, what the former run has left may be newer.
+    /// Returns whether the proxy and DNS must use the cached state. Until then, what the previous run has left may be newer.
     pub fn synced(self) -> bool {
         self.is_listed() || self.corrected
     }
@@ -74,7 +74,7 @@ impl Progress {
 }
 
 impl ServiceCache {
-    /// Lists and watches, for ever.
+    /// Lists and watches Services and EndpointSlices forever.
     pub(crate) async fn watch(&self, client: kube::Client) {
         let kind = ApiResource::erase::<k8s_openapi::api::core::v1::Service>(&());
         let services = watch_objects(
@@ -104,7 +104,7 @@ impl ServiceCache {
         self.state.read()
     }
 
-    /// See [`Progress::synced`].
+    /// Returns whether the proxy and DNS must use the cached state; see [`Progress::synced`].
     pub fn synced(&self) -> bool {
         self.progress.borrow().synced()
     }
@@ -123,7 +123,8 @@ impl ServiceCache {
         std::mem::take(&mut self.triggers.lock())
     }
 
-    /// Changes one object, and notes its Service: a slice may leave one for another.
+    /// Applies a change to one object, and marks its Service as changed, both before and after: a slice may move from one Service to
+    /// another.
     fn update<F: Watched>(
         &self,
         object: &F::Object,
@@ -159,7 +160,7 @@ impl ServiceCache {
     }
 }
 
-/// What differs between the two kinds that are watched.
+/// The operations that differ between the two watched kinds, Services and EndpointSlices.
 trait Watched: Send {
     type Object: Send;
     type Info: Send;
@@ -309,7 +310,8 @@ async fn watch_resource<F: Watched>(
     }
 }
 
-/// An object that is no longer of interest (a slice that lost its label) is deleted.
+/// Stores an object in the state, and returns whether that changed anything. An object that is no longer relevant, such as a slice that
+/// lost its label, is deleted.
 fn apply<F: Watched>(state: &mut ServiceState, object: &F::Object) -> bool {
     match F::info(object) {
         Some(info) => F::apply(state, info),
@@ -338,7 +340,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_services_that_changed_are_noted() {
+    async fn cache_records_which_services_changed() {
         let cache = ServiceCache::empty();
         let slice = |service: &str| -> EndpointSlice {
             let labels = json!({"kubernetes.io/service-name": service});

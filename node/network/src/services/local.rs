@@ -16,11 +16,11 @@ use serde::{Deserialize, Serialize};
 use super::model::{Endpoint, Protocol, ServiceInfo, SliceInfo, SlicePort, compact};
 use super::state::{ServiceState, Snapshot};
 
-/// What decides about the endpoints of a Service with a selector.
+/// The parts of a Service with a selector that determine its endpoints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Selection {
     labels: Vec<(String, String)>,
-    /// One for each of the Service's ports.
+    /// The target port of each of the Service's ports.
     target_ports: Vec<TargetPort>,
     ipv4: bool,
     ipv6: bool,
@@ -81,14 +81,14 @@ impl TargetPort {
 /// The pods of this node, as the agent sees them.
 pub struct LocalEndpoints<'a> {
     pub node_name: &'a str,
-    /// With their present addresses and readiness.
+    /// This node's pods, with their current addresses and readiness.
     pub pods: &'a [Arc<Pod>],
     /// Whether every Service acts as with `trafficDistribution: PreferSameNode`, because other nodes may be unreachable too.
     pub are_preferred: bool,
 }
 
 impl LocalEndpoints<'_> {
-    /// The masters' state, corrected in the Services for which it is wrong about this node.
+    /// Returns the masters' state, with the endpoints corrected for each Service in which it is wrong about this node.
     pub(super) fn applied_to(&self, masters: &ServiceState) -> Snapshot {
         let (mut corrected, mut slices) = (BTreeSet::new(), Vec::new());
         for service in masters.services() {
@@ -141,7 +141,7 @@ impl LocalEndpoints<'_> {
         Some(slices)
     }
 
-    /// Each pod has a slice of its own, since a named port may have another number in each.
+    /// Builds the EndpointSlice for one pod. Each pod has its own slice, since a named port may have a different number in each pod.
     fn slice(&self, service: &ServiceInfo, selection: &Selection, pod: &Pod) -> Option<SliceInfo> {
         let (spec, status) = (pod.spec.as_ref()?, pod.status.as_ref()?);
         let mut conditions = status.conditions.iter().flatten();

@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 
 use super::local::Selection;
 
-/// A Service without the parts that nobody here needs: what cannot be read in them must not stop the node.
+/// A Service without the fields that the node does not need, so that a parse error in those fields cannot stop the node.
 pub type Service = Object<ServiceSpec, ServiceStatus>;
 
-/// The part of a Service's status that leads to it.
+/// The fields of a Service's status that say how it is reached: the load balancer status and the conditions.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceStatus {
@@ -33,7 +33,8 @@ struct Condition {
 }
 
 impl ServiceStatus {
-    /// Whether the built-in load balancer serves the Service in this way.
+    /// Returns whether the built-in load balancer serves the Service in the way that `reason` names, according to the condition
+    /// `xebec.io/LoadBalancer`.
     fn is_served_at(&self, reason: &str) -> bool {
         self.conditions.iter().flatten().any(|c| {
             c.r#type == "xebec.io/LoadBalancer" && c.status == "True" && c.reason == reason
@@ -63,15 +64,15 @@ impl ServiceStatus {
 
 const POOL_ADDRESS: &str = "PoolAddress";
 const NODE_ADDRESSES: &str = "NodeAddresses";
-/// Counts where `spec.loadBalancerSourceRanges` is empty.
+/// The annotation with a load balancer's source ranges, which is used if `spec.loadBalancerSourceRanges` is empty.
 const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
-/// Ties an EndpointSlice to its Service.
+/// The label that ties an EndpointSlice to its Service.
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 /// The proxy ignores an EndpointSlice with this label.
 const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
-/// A Service with this label is another proxy's business (KEP-2447).
+/// The label that assigns a Service to another proxy (KEP-2447).
 const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
-/// `sessionAffinityConfig.clientIP.timeoutSeconds` when it is not set.
+/// The default of `sessionAffinityConfig.clientIP.timeoutSeconds`.
 const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
 
 /// A transport protocol of Services and pods.
@@ -86,7 +87,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// Reads the API's spelling; nothing means TCP.
+    /// Parses a protocol as the API spells it; a missing value means TCP.
     pub fn parse(text: Option<&str>) -> Option<Protocol> {
         match text.unwrap_or("TCP") {
             "TCP" => Some(Protocol::Tcp),
@@ -96,7 +97,7 @@ impl Protocol {
         }
     }
 
-    /// As `nft` and DNS labels spell it.
+    /// Returns the protocol's name in lower case, as `nft` and DNS labels spell it.
     pub fn lowercase(self) -> &'static str {
         match self {
             Protocol::Tcp => "tcp",
@@ -115,7 +116,7 @@ pub struct ServicePort {
     pub name: String,
     pub protocol: Protocol,
     pub port: u16,
-    /// Zero when there is none.
+    /// The NodePort, or zero if there is none.
     pub node_port: u16,
 }
 
@@ -136,11 +137,11 @@ pub struct ServiceInfo {
     pub ports: Vec<ServicePort>,
     pub external_ips: Vec<IpAddr>,
     pub load_balancer_ips: Vec<IpAddr>,
-    /// The ports that the built-in load balancer has given it at those addresses; `None` for all. A port that was just added to the spec
-    /// may be another Service's.
+    /// The ports that the built-in load balancer has granted the Service at its load balancer addresses; `None` for all. A port that was
+    /// just added to the spec may belong to another Service.
     #[serde(default)]
     pub granted_ports: Option<BTreeSet<(Protocol, u16)>>,
-    /// Whether each node serves those ports at its own address, also if the status does not list it.
+    /// Whether each node serves the granted ports at its own address, even if the status does not list that address.
     #[serde(default)]
     pub at_node_addresses: bool,
     #[serde(default)]
@@ -151,14 +152,14 @@ pub struct ServiceInfo {
     pub internal_local: bool,
     pub external_local: bool,
     pub publish_not_ready: bool,
-    /// Where load balancers ask whether this node has endpoints; zero where they need not ask.
+    /// The port at which load balancers ask whether this node has endpoints, or zero if there is none.
     pub health_check_node_port: u16,
-    /// Whether rules are this proxy's business.
+    /// Whether this proxy, and not another one, is responsible for the Service's rules.
     pub proxied: bool,
-    /// Whether it selects pods.
+    /// Whether the Service has a pod selector.
     #[serde(default)]
     pub has_selector: bool,
-    /// How it selects them. Checkpoints of version 0.3 do not say.
+    /// How the Service selects its pods. Checkpoints of version 0.3 lack this.
     #[serde(default)]
     pub selection: Option<Selection>,
     /// Whether `load_balancer_ips` are from the cluster's pool, and so are announced by a node.
@@ -175,7 +176,7 @@ pub struct Endpoint {
     pub terminating: bool,
     pub hostname: Option<String>,
     pub node: Option<String>,
-    /// The nodes and zones whose clients shall use it (KEP-3015); none is no advice.
+    /// The nodes whose clients should use this endpoint, from its topology hints (KEP-3015); empty if there is no hint.
     pub for_nodes: Vec<String>,
     pub for_zones: Vec<String>,
 }
@@ -195,7 +196,7 @@ pub struct SliceInfo {
     pub service: Key,
     pub ports: Vec<SlicePort>,
     pub endpoints: Vec<Endpoint>,
-    /// Whether it is for DNS alone.
+    /// Whether the slice belongs to a headless Service, and so is used only for DNS.
     #[serde(default)]
     pub headless: bool,
 }
@@ -204,7 +205,8 @@ fn addresses<'a>(texts: impl IntoIterator<Item = &'a String>) -> Vec<IpAddr> {
     compact(texts.into_iter().filter_map(|text| text.parse().ok()))
 }
 
-/// For lists that are kept: most have one or two items, and `collect` makes space for four.
+/// Collects items into a vector without spare capacity, for long-lived lists. Most have one or two items, and `collect` allocates space for
+/// four.
 pub(crate) fn compact<T>(items: impl Iterator<Item = T>) -> Vec<T> {
     let mut all: Vec<T> = items.collect();
     // Shrinking would keep the allocator's block.
@@ -218,7 +220,7 @@ fn port_number(port: i32) -> u16 {
 }
 
 impl ServiceInfo {
-    /// Takes from a Service what is needed; `None` for an object without a name.
+    /// Extracts the needed fields from a Service. Returns `None` for an object without a name.
     pub fn from_api(service: &Service) -> Option<ServiceInfo> {
         let metadata = &service.metadata;
         let spec = &service.spec;
@@ -303,6 +305,8 @@ fn is_at_node_addresses(service: &Service) -> bool {
         && service.status.as_ref().is_some_and(is_granted)
 }
 
+/// Returns the load balancer source ranges of a Service, from its spec or else its annotation.
+///
 /// Upstream: `GetLoadBalancerSourceRanges` in `staging/src/k8s.io/cloud-provider/service/helpers`.
 fn source_ranges(service: &Service) -> Vec<IpNet> {
     let field = service
@@ -335,7 +339,7 @@ fn service_port(port: &k8s_openapi::api::core::v1::ServicePort) -> Option<Servic
 }
 
 impl SliceInfo {
-    /// Takes from a slice what is needed; `None` when it belongs to no Service or holds names instead of addresses.
+    /// Extracts the needed fields from an EndpointSlice. Returns `None` if it belongs to no Service or holds names instead of addresses.
     pub fn from_api(slice: &EndpointSlice) -> Option<SliceInfo> {
         if slice.address_type == "FQDN" {
             return None;
@@ -360,7 +364,7 @@ impl SliceInfo {
     }
 }
 
-/// Only the first address counts; what is unknown counts as ready and serving, as the API says.
+/// Converts an API endpoint, using only its first address. Unset conditions count as ready and serving, as the API specifies.
 fn endpoint(endpoint: &ApiEndpoint) -> Option<Endpoint> {
     let conditions = endpoint.conditions.as_ref();
     let ready = conditions.and_then(|c| c.ready).unwrap_or(true);

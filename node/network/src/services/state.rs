@@ -16,10 +16,10 @@ use super::model::{Key, ServiceInfo, SliceInfo};
 pub struct ServiceState {
     services: BTreeMap<Key, Arc<ServiceInfo>>,
     slices: BTreeMap<Key, Arc<SliceInfo>>,
-    /// In the order of their names.
+    /// The EndpointSlices of each Service, sorted by name.
     by_service: Index<Key>,
     by_cluster_ip: HashMap<IpAddr, Arc<ServiceInfo>>,
-    /// In the order of their Services.
+    /// The EndpointSlices that contain each endpoint address, sorted by Service.
     by_endpoint: Index<IpAddr>,
 }
 
@@ -40,7 +40,7 @@ pub(crate) enum Change {
 }
 
 impl Snapshot {
-    /// What leads from `old` to this. Additions come first, so that no name is missing between two steps.
+    /// Returns the changes that turn `old` into this snapshot. Additions come first, so that no name is missing between two changes.
     pub(crate) fn changes_since(&self, old: &Snapshot) -> Vec<Change> {
         let (services, gone_services) = difference(&old.services, &self.services, |service| {
             (&service.namespace, &service.name)
@@ -67,7 +67,7 @@ impl Snapshot {
         self
     }
 
-    /// Takes from `saved` the kinds that have not been listed.
+    /// Fills in the Services or slices from `saved`, for whichever kind has not been listed.
     pub(super) fn or(mut self, saved: Snapshot, has_services: bool, has_slices: bool) -> Snapshot {
         if !has_services {
             self.services = saved.services;
@@ -125,7 +125,7 @@ impl ServiceState {
         self.services.values()
     }
 
-    /// Those with these keys, or all.
+    /// Returns the Services with these keys, or all Services if `keys` is `None`.
     pub(crate) fn some_services(&self, keys: Option<&BTreeSet<Key>>) -> Vec<&Arc<ServiceInfo>> {
         match keys {
             Some(keys) => keys
@@ -140,7 +140,7 @@ impl ServiceState {
         self.services.get(&(namespace.to_owned(), name.to_owned()))
     }
 
-    /// Whether any Service lives in a namespace: a name below one that has none does not exist.
+    /// Returns whether a namespace has any Service. DNS names below a namespace without Services do not exist.
     pub(crate) fn has_namespace(&self, namespace: &str) -> bool {
         let start = (namespace.to_owned(), String::new());
         self.services
@@ -175,7 +175,7 @@ impl ServiceState {
         by_service.filter_map(|slices| self.services.get(&slices[0].service))
     }
 
-    /// Puts in a Service; says whether that changed anything.
+    /// Inserts or updates a Service, and returns whether that changed anything.
     pub fn apply_service(&mut self, service: ServiceInfo) -> bool {
         let key = service.key();
         if self.services.get(&key).is_some_and(|old| **old == service) {
@@ -202,7 +202,7 @@ impl ServiceState {
         true
     }
 
-    /// Puts in a slice; says whether that changed anything.
+    /// Inserts or updates an EndpointSlice, and returns whether that changed anything.
     pub fn apply_slice(&mut self, slice: SliceInfo) -> bool {
         if self
             .slices
@@ -243,7 +243,8 @@ impl ServiceState {
     }
 }
 
-/// Sorted lists, not sets: nearly all have one slice, and a `BTreeSet` makes space for eleven.
+/// An index of EndpointSlices. The values are sorted lists and not sets, because nearly all have one slice and a `BTreeSet` allocates space
+/// for eleven.
 type Index<K> = HashMap<K, Vec<Arc<SliceInfo>>>;
 
 fn position(slices: &[Arc<SliceInfo>], slice: &SliceInfo) -> Result<usize, usize> {

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::*;
 
-/// The master gives these responses in turn, and then none any more.
+/// Returns the client of a node whose master gives these responses in turn, and then stops responding.
 fn node(responses: Vec<(u16, Value)>) -> (kube::Client, watch::Sender<bool>) {
     let mut responses = responses.into_iter();
     let master = tower::service_fn(move |_: Request<Body>| {
@@ -45,7 +45,7 @@ fn list(value: &str) -> (u16, Value) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watcher_gets_the_last_event_while_offline_and_then_what_the_masters_have() {
+async fn watcher_gets_the_last_stored_event_offline_and_then_the_state_of_the_masters() {
     for (kind, last) in [("MODIFIED", "second"), ("DELETED", "")] {
         let event = json!({"type": kind, "object": map("second")});
         let (client, offline) = node(vec![list("first"), (200, event), list("third")]);
@@ -74,7 +74,7 @@ async fn a_watcher_gets_the_last_event_while_offline_and_then_what_the_masters_h
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_error_replaces_nothing_and_an_unknown_object_is_not_called_missing() {
+async fn error_keeps_the_stored_object_and_an_unknown_object_is_not_reported_missing() {
     let error = |code: u16| (code, failure(code.try_into().unwrap(), "NotFound"));
     let (client, offline) = node(vec![(200, map("first")), error(503), error(404)]);
     let maps = Api::<ConfigMap>::default_namespaced(client);

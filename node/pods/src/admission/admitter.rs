@@ -20,15 +20,15 @@ use tokio::sync::watch;
 use super::{AdmitAttributes, Rejection, preemption};
 use crate::interfaces::Dependencies;
 
-/// How long a critical pod waits for those that it preempts. All other new pods wait behind it.
+/// How long a critical pod waits for the pods that it preempts. All other new pods wait behind it.
 const PREEMPTION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What admission needs to know of the node.
+/// Runs pod admission, and holds the state of the node that it needs.
 pub struct Admitter {
     pub shutdown: Shutdown,
     /// The Node as it was last seen.
     pub node: watch::Sender<Arc<Node>>,
-    /// Millicores for CPU, else whole units.
+    /// The node's allocatable resources: millicores for CPU, whole units otherwise.
     pub allocatable: BTreeMap<String, i64>,
     pub devices: watch::Receiver<Capacities>,
     pub runtime_features: SharedFeatures,
@@ -37,11 +37,11 @@ pub struct Admitter {
     pub sysctls: Allowlist,
 }
 
-/// Pods to preempt, each with the resource for which it is.
+/// The pods to preempt, each with the name of the resource for which it is preempted.
 type Victims = Vec<(Arc<Pod>, String)>;
 
 impl Admitter {
-    /// Whether a pod that is new to the node may run beside the others.
+    /// Decides whether a pod that is new to the node may run beside the others.
     pub(crate) async fn admit(
         &self,
         pod: &Pod,

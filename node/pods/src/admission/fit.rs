@@ -1,4 +1,4 @@
-//! Whether the pod fits on the node beside the others: resources, node affinity, ports, taints. Pure.
+//! Checks whether a pod fits on the node beside the others: resources, node affinity, ports, taints. Pure.
 //!
 //! Upstream: `pkg/kubelet/lifecycle/predicate.go`.
 
@@ -52,7 +52,8 @@ pub(super) fn check(pod: &Pod, attributes: &AdmitAttributes<'_>) -> Result<(), R
     Ok(())
 }
 
-/// Resources that the pod asks for: the usual ones first, in the kubelet's order.
+/// Returns the names of the resources to check for a pod: the standard resources first, in the kubelet's order, then the others that it
+/// requests.
 fn names(pod: &Pod) -> Vec<String> {
     const STANDARD_RESOURCES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
     let asked = |resources: Option<&ResourceRequirements>| {
@@ -80,7 +81,7 @@ pub(super) struct Shortfall {
     pub(super) capacity: i64,
 }
 
-/// What a pod takes of a resource of the node.
+/// Returns the amount of the node's resource `name` that a pod uses.
 pub(super) fn share(pod: &Pod, name: &str) -> i64 {
     match name {
         "pods" => 1,
@@ -89,7 +90,7 @@ pub(super) fn share(pod: &Pod, name: &str) -> i64 {
     }
 }
 
-/// In the kubelet's order.
+/// Returns the resources of which the node has too little for the pod, in the kubelet's order.
 pub(super) fn shortfalls(
     pod: &Pod,
     attributes: &AdmitAttributes<'_>,
@@ -108,7 +109,7 @@ pub(super) fn shortfalls(
     })
 }
 
-/// None for a resource that the node does not count.
+/// Returns the node's capacity of the resource `name`, or `None` if the node does not account for that resource.
 fn capacity(name: &str, attributes: &AdmitAttributes<'_>) -> Option<i64> {
     if let Some(devices) = attributes.devices.get(name) {
         // Without its plugin, the pod waits for it.
@@ -125,7 +126,7 @@ fn capacity(name: &str, attributes: &AdmitAttributes<'_>) -> Option<i64> {
     own.or_else(of_object).or((!of_cluster).then_some(0))
 }
 
-/// Ports of the node that the pod has as long as it runs.
+/// Returns the host ports that the pod occupies for as long as it runs.
 fn host_ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
     let sidecars = spec::init_containers(pod)
         .iter()

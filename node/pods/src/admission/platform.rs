@@ -1,4 +1,4 @@
-//! What the pod needs of the operating system and of the runtime. Pure.
+//! Admission checks of the features that a pod needs from the operating system and the runtime. Pure.
 //!
 //! Upstream: `pkg/kubelet/lifecycle/predicate.go`, `pkg/kubelet/lifecycle/handlers.go`.
 
@@ -28,7 +28,8 @@ pub(super) fn system(pod: &Pod, _: &AdmitAttributes<'_>) -> Result<(), Rejection
     Ok(())
 }
 
-/// Groups of the image that the pod does not want can only be left out by the runtime.
+/// Rejects a pod with `supplementalGroupsPolicy: Strict` if the runtime does not support it, since only the runtime can leave out the
+/// image's groups.
 pub(super) fn groups(pod: &Pod, attributes: &AdmitAttributes<'_>) -> Result<(), Rejection> {
     let context = spec::security_context(pod);
     let strict = context.and_then(|c| c.supplemental_groups_policy.as_deref()) == Some("Strict");

@@ -1,6 +1,6 @@
-//! Which pods make room for a critical pod that does not fit. Pure.
+//! Chooses the pods to preempt for a critical pod that does not fit. Pure.
 //!
-//! As few Guaranteed pods as possible, then as few Burstable, then as few BestEffort; of equally useful pods the smallest.
+//! It takes as few Guaranteed pods as possible, then as few Burstable, then as few BestEffort; among equally useful pods, the smallest.
 //!
 //! Upstream: `pkg/kubelet/preemption`.
 
@@ -13,10 +13,10 @@ use node_core::spec;
 use super::fit::share;
 use super::{AdmitAttributes, Rejection, fit};
 
-/// What is missing, by resource.
+/// The amount of each resource that is missing for a pod to fit.
 type Needs = Vec<(String, i64)>;
 
-/// The pods to end, each with the resource that is missing first. None for a pod that fits.
+/// Returns the pods to preempt, each with the name of the first missing resource. The list is empty if the pod fits.
 pub(super) fn victims(
     pod: &Pod,
     attributes: &AdmitAttributes<'_>,
@@ -64,7 +64,7 @@ fn may_preempt(pod: &Pod, other: &Pod) -> bool {
             .is_some_and(|(a, b)| a > b)
 }
 
-/// What is still missing once these pods have ended.
+/// Returns the resources that are still missing once these pods have terminated.
 fn without(needs: &Needs, pods: &[&Arc<Pod>]) -> Needs {
     let left = needs.iter().map(|(name, amount)| {
         let shares = pods.iter().map(|pod| share(pod, name));
@@ -73,7 +73,8 @@ fn without(needs: &Needs, pods: &[&Arc<Pod>]) -> Needs {
     left.filter(|(_, amount)| *amount > 0).collect()
 }
 
-/// Again and again, the pod that leaves least missing. Every resource counts by the share of it that is missing.
+/// Chooses pods greedily until the needs are met, each time the pod that leaves the least missing. Each resource is weighted by the
+/// fraction of its need that remains.
 fn fewest(mut pods: Vec<&Arc<Pod>>, mut needs: Needs) -> Vec<&Arc<Pod>> {
     let mut chosen = Vec::new();
     while !needs.is_empty() {

@@ -13,7 +13,7 @@ fn pod(spec: Value) -> Pod {
     serde_json::from_value(json!({"metadata": {"name": "p"}, "spec": spec})).expect("a pod")
 }
 
-/// A node with two processors and 1000 bytes that has one pod.
+/// Checks the admission result of `pod` on a node with two processors, 1000 bytes of memory and one other pod.
 #[track_caller]
 fn check_on(node: Value, pod: &Pod, features: bool, expect: &str) {
     let mut all = json!({"metadata": {"name": "n", "labels": {"disk": "ssd"}}});
@@ -93,7 +93,7 @@ fn resources() {
 }
 
 #[test]
-fn node_affinity_ports_and_taints() {
+fn admission_checks_node_affinity_host_ports_and_taints() {
     let affinity = "NodeAffinity: Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
     let required = |terms: Value| json!({"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}}});
     check(json!({"nodeSelector": {"disk": "ssd"}}), "taken");
@@ -126,7 +126,7 @@ fn node_affinity_ports_and_taints() {
 }
 
 #[test]
-fn taints_and_pressure() {
+fn admission_checks_taints_and_node_pressure() {
     let taints = "TaintToleration: Predicate TaintToleration failed: node(s) had taints that the pod didn't tolerate";
     let tainted =
         |effect: &str| json!({"spec": {"taints": [{"key": "k", "value": "v", "effect": effect}]}});
@@ -164,7 +164,7 @@ fn taints_and_pressure() {
 }
 
 #[test]
-fn what_the_node_cannot_enforce() {
+fn pod_with_security_settings_that_the_node_cannot_enforce_is_rejected() {
     let check = |spec: Value, without: &str| {
         check_on(json!({}), &pod(spec.clone()), true, "taken");
         check_on(json!({}), &pod(spec), false, without);
@@ -194,7 +194,7 @@ fn what_the_node_cannot_enforce() {
 }
 
 #[test]
-fn kernel_settings() {
+fn only_safe_and_allowlisted_sysctls_are_admitted() {
     let asks = |name: &str| json!({"securityContext": {"sysctls": [{"name": name, "value": "1"}]}});
     let refused = |why: &str| format!("SysctlForbidden: forbidden sysctl: {why}");
     check(asks("net.ipv4.ip_unprivileged_port_start"), "taken");
@@ -229,7 +229,7 @@ fn kernel_settings() {
 }
 
 #[test]
-fn settings_that_nobody_can_allow() {
+fn invalid_entries_of_allowed_unsafe_sysctls_are_rejected() {
     let check = |text: &str, expect: &str| {
         let found = text.parse::<UnsafeSysctls>().map(|_| "good".to_string());
         assert_eq!(found.unwrap_or_else(|e| e.to_string()), expect, "{text}");
@@ -253,7 +253,7 @@ fn settings_that_nobody_can_allow() {
     }
 }
 
-/// The pods that one of this priority ends on a node with 1000 bytes, for its request.
+/// Returns the pods that a pod with this priority and a request of `bytes` preempts on a node with 1000 bytes of memory.
 fn preempted(priority: i32, bytes: u64) -> String {
     let with = |name: &str, priority: i32, resources: Value| {
         let containers = json!([{"name": "c", "resources": resources}]);

@@ -59,7 +59,8 @@ impl Pods {
         }
     }
 
-    /// A mount that was under way when its pod ended may have created the pod's directory again.
+    /// Starts the pods that a restore has brought back, and removes leftover pod directories. A mount that was in progress when its pod
+    /// ended may have created the pod's directory again.
     async fn housekeeping(&self) {
         let returned = std::mem::take(&mut *self.returned.lock());
         for pod in returned.into_values() {
@@ -70,7 +71,7 @@ impl Pods {
         }
     }
 
-    /// A full list. What the node has taken before comes first: only beside that it is known what else fits.
+    /// Applies a full list of the API's pods. Already admitted pods are handled first, since they determine which other pods fit.
     async fn replace_all(&self, pods: Vec<Pod>) {
         let (mirrors, mut pods): (Vec<Pod>, Vec<Pod>) = pods.into_iter().partition(spec::is_mirror);
         let named = |pod: Pod| (spec::full_name(&pod), Arc::new(pod));
@@ -148,7 +149,7 @@ impl Pods {
         }
     }
 
-    /// `last` is the pod as it was deleted, if that is known.
+    /// Tells a worker that its pod was deleted from the API. `last` is the pod's final state, if that is known.
     fn gone(&self, handle: &Handle, last: Option<Pod>) {
         let pod = handle.desired.borrow().pod.clone();
         // Its resources are free for the scheduler now.
@@ -161,7 +162,7 @@ impl Pods {
     }
 }
 
-/// Whether a worker must hear of the change: what the node itself wrote into the status is no news.
+/// Returns whether the pod's worker must be told of this update. Status changes that the node itself wrote do not count.
 fn needs_sync(old: &Pod, new: &Pod) -> bool {
     let foreign = |pod: &Pod| -> Vec<(String, String)> {
         let conditions = pod

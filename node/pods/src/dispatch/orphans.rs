@@ -1,5 +1,5 @@
-//! Pods that an earlier run of the agent has left: restored from their checkpoints until the API is heard, cleaned up if it does
-//! not know them.
+//! Pods that an earlier run of the agent has left. They are restored from their checkpoints until the API responds, and cleaned up if the
+//! API does not have them.
 //!
 //! Upstream: `HandlePodCleanups` in `pkg/kubelet/kubelet_pods.go`. The kubelet restores nothing.
 
@@ -43,7 +43,7 @@ impl Pods {
         static_pods
     }
 
-    /// Ends and removes what the runtime has of a pod without a worker, once the API's pods are known.
+    /// Terminates and removes the runtime's containers and sandboxes of a pod that has no worker, once the API's pods are known.
     pub(crate) fn clean_up_orphan(
         &self,
         labels: &HashMap<String, String>,
@@ -54,7 +54,7 @@ impl Pods {
         }
     }
 
-    /// Ends and removes a pod that nobody wants, unless it has a worker.
+    /// Terminates and removes an orphaned pod, unless it has a worker.
     pub(crate) fn clean_up(&self, pod: Pod) {
         let uid = spec::uid(&pod).to_string();
         self.handles.lock().entry(uid).or_insert_with_key(|uid| {
@@ -71,7 +71,7 @@ impl Pods {
         });
     }
 
-    /// After a full list: cleans up the pods that only the runtime or the disk knows.
+    /// Cleans up the pods that exist only in the runtime or on disk, after a full list from the API.
     pub(super) async fn clean_up_unlisted(&self, listed: &HashSet<String>) {
         let mut found: BTreeMap<String, Pod> = BTreeMap::new();
         match self.deps.runtime.list_sandboxes(&[]).await {
@@ -103,7 +103,7 @@ impl Pods {
     }
 }
 
-/// What the runtime remembers of a pod.
+/// Reconstructs an orphaned pod and its uid from the labels and annotations that the runtime has.
 fn orphan(
     own: &HashMap<String, String>,
     annotations: &HashMap<String, String>,

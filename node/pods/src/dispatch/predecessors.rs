@@ -12,7 +12,8 @@ use super::Handle;
 use crate::planted::Fault;
 use crate::pod::Predecessor;
 
-/// Deletions are applied before the pods that came after them, so these are all.
+/// Returns the deleted pods that `pod` must wait for. The list is complete, because deletions are applied before the pods that were created
+/// after them.
 pub(super) fn of(pod: &Pod, handles: &BTreeMap<String, Handle>) -> Vec<Predecessor> {
     if Fault::IgnoredPredecessor.is_planted() {
         return Vec::new();

@@ -17,9 +17,9 @@ use crate::pod::{Desired, checkpoint};
 #[derive(Debug, Clone)]
 pub struct StaticPod {
     pub pod: Arc<Pod>,
-    /// Its manifest was removed or has changed.
+    /// Whether the pod's manifest was removed or has changed.
     pub gone: bool,
-    /// Nothing of it runs any more.
+    /// Whether all of the pod has stopped running.
     pub stopped: bool,
 }
 
@@ -37,7 +37,7 @@ impl Pods {
         handles.values().filter_map(one).collect()
     }
 
-    /// Changes when the worker of a static pod begins or ends.
+    /// Returns a receiver that is notified when the worker of a static pod starts or ends.
     pub(crate) fn static_workers(&self) -> watch::Receiver<()> {
         self.static_workers.subscribe()
     }

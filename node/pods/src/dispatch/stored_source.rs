@@ -11,7 +11,7 @@ use super::{Handle, Pods};
 use crate::pod::{Desired, checkpoint};
 
 impl Pods {
-    /// The pods of the API that have not ended. They are the ones to store.
+    /// Returns the API's pods that have not ended, which are the pods to store for offline use.
     pub fn bound(&self) -> Vec<Arc<Pod>> {
         let handles = self.handles.lock();
         let active = handles.values().filter(|handle| handle.is_active());
@@ -24,7 +24,7 @@ impl Pods {
         self.handles.lock().contains_key(uid)
     }
 
-    /// The pods that have not stopped, each with the latest status of its worker, which no master may have heard of.
+    /// Returns the pods that have not stopped, each with the latest status of its worker, which may not have reached a master.
     pub fn serving(&self) -> Vec<Arc<Pod>> {
         let handles = self.handles.lock();
         let active = handles
@@ -33,8 +33,8 @@ impl Pods {
         active.map(Handle::with_local_status).collect()
     }
 
-    /// Lets the stored pods restart and probe their containers, unless a master has listed the pods. Those whose sandbox was not
-    /// running at the agent's start, as after a reboot, start only with `start_stopped`.
+    /// Lets the stored pods restart and probe their containers, unless a master has listed the pods. Pods whose sandbox was not running at
+    /// the agent's start, as after a reboot, start only if `start_stopped` is set.
     pub async fn start_stored(&self, pods: Vec<Pod>, start_stopped: bool) {
         let _listing = self.listing.lock().await;
         if self.is_synced() {

@@ -59,7 +59,7 @@ impl Api for ApiClient {
     }
 }
 
-/// A conflict means that another pod has the name.
+/// Maps a not-found or conflict error to `None`. A conflict means that another pod now has the name.
 fn unless_gone<T>(response: kube::Result<T>) -> kube::Result<Option<T>> {
     match response {
         Err(error) if api::is_not_found(&error) || api::is_conflict(&error) => Ok(None),
@@ -67,7 +67,8 @@ fn unless_gone<T>(response: kube::Result<T>) -> kube::Result<Option<T>> {
     }
 }
 
-/// The node has no use for managed fields, and a clone has no spare capacity in its lists.
+/// Reduces a pod's memory use: drops the managed fields, which the node does not need, and clones it so that its lists have no spare
+/// capacity.
 fn compact(pod: &mut Pod) {
     pod.metadata.managed_fields = None;
     *pod = pod.clone();

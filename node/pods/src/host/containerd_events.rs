@@ -11,7 +11,7 @@ struct SubscribeRequest {
     filters: Vec<String>,
 }
 
-/// The fields of an event that are looked at.
+/// The fields of a containerd event that the agent reads.
 #[derive(Clone, PartialEq, Message)]
 struct Envelope {
     #[prost(message, optional, tag = "4")]
@@ -24,17 +24,17 @@ struct Any {
     value: Vec<u8>,
 }
 
-/// The end of a process.
+/// containerd's event for the exit of a process.
 #[derive(Clone, PartialEq, Message)]
 struct TaskExit {
     #[prost(string, tag = "1")]
     container_id: String,
-    /// The container's id for its first process, another for one that was executed in it.
+    /// The id of the process: the container's id for its init process, and another id for an exec process.
     #[prost(string, tag = "2")]
     id: String,
 }
 
-/// An item for every end of a container or sandbox of CRI's: its id.
+/// Subscribes to containerd's events, and returns a stream with the id of each CRI container or sandbox that exits.
 pub(super) async fn subscribe(
     channel: Channel,
 ) -> Result<impl Stream<Item = String>, tonic::Status> {
@@ -56,7 +56,7 @@ pub(super) async fn subscribe(
         .filter_map(|event| futures::future::ready(event.ok().and_then(|e| ended(&e)))))
 }
 
-/// What containerd sends when the container's first process exits.
+/// Returns the encoded event that containerd sends when a container's init process exits.
 #[cfg(test)]
 pub(crate) fn exit_event(id: String) -> Vec<u8> {
     let container_id = id.clone();
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_first_processes_end_a_container() {
+    fn only_the_exit_of_the_init_process_ends_a_container() {
         let check = |id: &str, expect: Option<&str>| {
             let exit = TaskExit {
                 container_id: "c".into(),

@@ -14,7 +14,7 @@ use crate::interfaces::{Launch, Pulled, StartError};
 use crate::kuberuntime::image_reference;
 use crate::kuberuntime::mounts::Images;
 
-/// Wait after a first failed pull; the next failures follow the backoff.
+/// The delay after the first failed image pull; later failures follow the backoff.
 const PULL_RETRY: SignedDuration = SignedDuration::from_secs(2);
 
 impl HostLauncher {
@@ -74,7 +74,7 @@ impl HostLauncher {
         }
     }
 
-    /// Has the image on the node, or says why the container that needs it cannot start.
+    /// Ensures that an image is on the node, or returns why the container that needs it cannot start.
     async fn pull_one(
         &self,
         launch: &Launch<'_>,
@@ -118,7 +118,7 @@ impl HostLauncher {
         })
     }
 
-    /// No registry is asked for what cannot be an image's name.
+    /// Validates an image name, so that no registry is asked for an invalid name.
     fn check_image_name(
         &self,
         pod: &Pod,
@@ -139,7 +139,7 @@ impl HostLauncher {
         })
     }
 
-    /// Makes the container's image volumes ready, or says why it cannot start.
+    /// Prepares the container's image volumes, or returns why the container cannot start.
     pub(super) async fn mount_images(
         &self,
         launch: &Launch<'_>,

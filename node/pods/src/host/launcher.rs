@@ -35,7 +35,7 @@ use crate::observed;
 /// The longest hostname that the kernel accepts, in bytes.
 const MAX_FQDN: usize = 64;
 
-/// The throttling counters of the CPUs are a side channel.
+/// The paths of the CPUs' thermal throttling counters, which are masked in containers because they are a side channel.
 static THERMAL_PATHS: LazyLock<Vec<String>> = LazyLock::new(|| {
     let cpus = std::fs::read_dir("/sys/devices/system/cpu")
         .into_iter()
@@ -49,7 +49,7 @@ static THERMAL_PATHS: LazyLock<Vec<String>> = LazyLock::new(|| {
 
 pub struct HostLauncher {
     pub config: Arc<AgentConfig>,
-    /// For RuntimeClasses.
+    /// The API client with which RuntimeClasses are read.
     pub client: kube::Client,
     pub cri: Cri,
     pub recorder: Recorder,
@@ -186,7 +186,8 @@ impl HostLauncher {
         })
     }
 
-    /// The host's file is read each time: the host may have moved to another network.
+    /// Returns the DNS settings of the cluster and the host. The host's `resolv.conf` is read on each call, since the host may have moved
+    /// to another network.
     fn dns(&self) -> ClusterDns {
         let config = &self.config;
         let file = config
@@ -280,7 +281,7 @@ fn log_directory(pod: &Pod) -> String {
     logs::log_directory(spec::namespace(pod), spec::name(pod), spec::uid(pod))
 }
 
-/// Without ids of its own the pod would run as the node's root.
+/// Returns an error unless the runtime handler supports user namespaces. Without its own ids, the pod would run as the node's root.
 fn check_user_namespaces(
     handler: &str,
     features: Option<HandlerFeatures>,
@@ -299,7 +300,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_cannot_map_ids_says_so() {
+    fn runtime_handler_without_user_namespaces_gives_an_error() {
         let check = |handler, features: Option<bool>, expect: Result<(), &str>| {
             let features = features.map(|user_namespaces| HandlerFeatures {
                 user_namespaces,

@@ -28,7 +28,7 @@ impl Runtime for Cri {
         self.gate().pass().await
     }
 
-    /// It is opened as it is polled: containerd sends no response before its first event.
+    /// Returns the runtime's event stream. It is opened lazily when polled, since containerd sends no response before its first event.
     fn events(&self) -> BoxStream<'static, Vec<Trigger>> {
         futures::stream::once(events(self.clone()))
             .flatten()
@@ -117,7 +117,7 @@ impl Runtime for Cri {
     }
 }
 
-/// The runtime's reasons to look. The stream ends when the connection does.
+/// Opens the stream of runtime events that trigger a relist. The stream ends when the connection does.
 async fn events(cri: Cri) -> BoxStream<'static, Vec<Trigger>> {
     let Ok(version) = cri.version().await else {
         return futures::stream::empty().boxed();

@@ -17,7 +17,7 @@ pub struct HostVolumes {
     pub volumes: Arc<node_volumes::Volumes>,
     pub image_volumes: ImageVolumes,
     pub sources: SourceCache,
-    /// A pod keeps its user ids as long as its files exist.
+    /// The user id ranges of pods. A pod keeps its range as long as its files exist.
     pub user_ids: UserIds,
     /// The node's part of the downward API.
     pub node_fields: NodeFields,

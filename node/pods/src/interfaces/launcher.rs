@@ -1,4 +1,4 @@
-//! How a pod worker gets images, and the configuration of sandboxes and containers.
+//! The interface through which a pod worker pulls images and gets the configuration of sandboxes and containers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use crate::observed::{self, Sandbox};
 /// The delay before a container that could not be created is tried again, as the kubelet's.
 const CREATE_RETRY: SignedDuration = SignedDuration::from_secs(10);
 
-/// Prepares what the runtime is asked to create, with its files on the host.
+/// Prepares the runtime's requests for sandboxes and containers, and their files on the host.
 #[async_trait]
 pub trait Launcher: Send + Sync {
-    /// It may be cancelled.
+    /// Determines the pod's runtime handler and user namespace. This call may be cancelled.
     async fn isolation(&self, pod: &Pod) -> Result<Isolation, SandboxError>;
     fn prepare_sandbox(
         &self,
@@ -30,13 +30,13 @@ pub trait Launcher: Send + Sync {
         attempt: u32,
         isolation: &Isolation,
     ) -> cri::PodSandboxConfig;
-    /// It may be cancelled.
+    /// Pulls the images that a container needs. This call may be cancelled.
     async fn pull(
         &self,
         launch: &Launch<'_>,
         backoff: &mut PullBackoff,
     ) -> Result<Pulled, StartError>;
-    /// It mounts subPaths and image volumes, and must not be cancelled.
+    /// Builds the request that creates a container. This call mounts subPaths and image volumes, and must not be cancelled.
     async fn prepare_container(
         &self,
         launch: &Launch<'_>,
@@ -71,7 +71,7 @@ pub struct Pulled {
     pub volumes: BTreeMap<String, (String, cri::Image)>,
 }
 
-/// A container that did not start: what its status says, the Event's message, and when to try again.
+/// The error of a container that did not start: its status, the Event's message, and when to retry.
 pub struct StartError {
     pub waiting: Waiting,
     pub event: String,
@@ -95,13 +95,13 @@ impl StartError {
     }
 }
 
-/// The same for a pod's sandbox and all its containers.
+/// The runtime handler and user namespace, which a pod's sandbox and all its containers share.
 #[derive(Debug, Clone, Default)]
 pub struct Isolation {
-    /// Of the pod's RuntimeClass; empty for the runtime's own choice.
+    /// The runtime handler of the pod's RuntimeClass; empty for the runtime's default.
     pub handler: String,
     pub users: cri::UserNamespace,
-    /// What the handler can do.
+    /// The features that the runtime handler supports.
     pub features: HandlerFeatures,
 }
 

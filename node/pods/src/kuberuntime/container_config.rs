@@ -14,12 +14,12 @@ use crate::kuberuntime::container_resources::{Kernel, linux_resources};
 use crate::kuberuntime::expand::expand;
 use crate::kuberuntime::sandbox_config;
 
-/// Where `Localhost` seccomp profiles are, as for a kubelet.
+/// The directory of `Localhost` seccomp profiles, the same as the kubelet's.
 const SECCOMP_ROOT: &str = "/var/lib/kubelet/seccomp";
-/// Where a container may write its last words unless it says otherwise.
+/// The default path at which a container may write its termination message.
 const DEFAULT_TERMINATION_MESSAGE_PATH: &str = "/dev/termination-log";
 
-/// What goes into a container besides its spec.
+/// The inputs of a container's configuration besides its spec.
 #[derive(Debug, Clone, Default)]
 pub struct Inputs {
     /// The image's id on this node.
@@ -28,21 +28,21 @@ pub struct Inputs {
     pub(crate) environment: Vec<(String, String)>,
     pub mounts: Vec<cri::Mount>,
     pub devices: Vec<cri::Device>,
-    /// What device plugins and DRA drivers add.
+    /// The container settings that device plugins and DRA drivers add.
     pub(crate) run_options: RunOptions,
-    /// Groups that its volumes need.
+    /// The supplemental groups that the container's volumes need.
     pub groups: Vec<i64>,
-    /// The id of the container whose processes it shares.
+    /// The id of the target container, whose PID namespace this container shares.
     pub(crate) target_id: Option<String>,
-    /// How often it was started before.
+    /// The number of times that the container was started before.
     pub(crate) restart_count: u32,
-    /// The user and its name in the image's configuration.
+    /// The user id in the image's configuration.
     pub(crate) image_uid: Option<i64>,
     pub(crate) image_username: String,
-    /// Whose user ids the pod has.
+    /// The pod's user namespace.
     pub(crate) users: cri::UserNamespace,
     pub kernel: Kernel,
-    /// What this machine hides from containers besides the usual paths.
+    /// The paths that this machine masks in containers besides the default ones.
     pub(crate) masked_paths: Vec<String>,
     /// Whether a container that names no seccomp profile gets the runtime's.
     pub(crate) seccomp_default: bool,
@@ -57,7 +57,7 @@ pub(crate) fn termination_message_path(container: &Container) -> &str {
         .unwrap_or(DEFAULT_TERMINATION_MESSAGE_PATH)
 }
 
-/// A container with `runAsNonRoot` that would or might run as root. It reads as the kubelet's message.
+/// The error for a container with `runAsNonRoot` that would or might run as root. Its message is the kubelet's.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{violation} (pod: \"{pod}\", container: {container})")]
 pub struct NonRootError {
@@ -72,7 +72,7 @@ enum NonRootViolation {
     RunAsUser,
     #[error("container has runAsNonRoot and image will run as root")]
     RootImage,
-    /// 4294967296 would wrap around to root.
+    /// The user id is out of range; 4294967296, for example, would wrap around to root.
     #[error("container has runAsNonRoot and image has an invalid user id ({0})")]
     InvalidUser(i64),
     #[error(
@@ -81,7 +81,7 @@ enum NonRootViolation {
     NonNumericUser(String),
 }
 
-/// The container to create.
+/// Builds the CRI configuration of a container.
 pub(crate) fn container_config(
     pod: &Pod,
     container: &Container,
@@ -237,7 +237,8 @@ fn annotations(
     map
 }
 
-/// The pod's namespaces, or with a target that one's processes, unless the pod shares them among all or with the node.
+/// Returns a container's namespace options: those of the pod, with the PID namespace of `target_id` if there is one, unless the pod shares
+/// its PID namespace among all containers or with the node.
 fn namespaces(
     pod: &Pod,
     users: &cri::UserNamespace,

@@ -1,4 +1,4 @@
-//! What of a pod's spec reaches the runtime.
+//! Tests of how a pod's spec is translated into the runtime's container configuration.
 
 use super::*;
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ fn build(container: Value, inputs: Inputs) -> Result<cri::ContainerConfig, NonRo
 }
 
 #[test]
-fn command_context_and_resources() {
+fn command_security_context_and_resources_reach_the_runtime() {
     let inputs = Inputs {
         environment: vec![("A".into(), "1".into())],
         kernel: Kernel {
@@ -41,7 +41,7 @@ fn command_context_and_resources() {
 }
 
 #[test]
-fn non_root() {
+fn run_as_non_root_rejects_a_container_that_may_run_as_root() {
     let container = |user: i64| json!({"name": "c", "securityContext": {"runAsNonRoot": true, "runAsUser": user}});
     assert!(build(container(3), Inputs::default()).is_ok());
     assert_eq!(
@@ -53,7 +53,7 @@ fn non_root() {
 }
 
 #[test]
-fn a_group_comes_with_a_user() {
+fn run_as_group_is_always_passed_together_with_a_user() {
     let identity = |uid: Option<i64>, name: &str| {
         let inputs = Inputs {
             image_uid: uid,
@@ -75,9 +75,9 @@ fn a_group_comes_with_a_user() {
     assert_eq!(identity(None, ""), (Some(0), String::new()));
 }
 
-/// What the container says wins over what the pod says.
+/// The container's security settings take precedence over the pod's.
 #[test]
-fn protection_is_passed_on() {
+fn security_settings_are_passed_to_the_runtime() {
     let inputs = Inputs {
         users: cri::UserNamespace {
             uids: vec![cri::IdMapping::default()],
@@ -111,7 +111,7 @@ fn protection_is_passed_on() {
 }
 
 #[test]
-fn a_target_shares_its_processes() {
+fn ephemeral_container_shares_the_pid_namespace_of_its_target() {
     let pid = |pod: Value| {
         let pod: Pod = serde_json::from_value(json!({ "spec": pod })).expect("a pod");
         let options = namespaces(&pod, &cri::UserNamespace::default(), Some("id"));

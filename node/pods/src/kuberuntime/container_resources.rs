@@ -12,15 +12,15 @@ use node_core::{requirements, spec};
 use node_resources::cgroups::Cgroups;
 use node_resources::cpu_manager::CpuManager;
 
-/// Unlike 0, this also removes the quota of a running container.
+/// The CPU quota that means no limit. Unlike 0, it also removes the quota of a running container.
 const NO_QUOTA: i64 = -1;
 
-/// What of the machine decides how resources are passed to the runtime.
+/// The properties of the machine that decide how resources are passed to the runtime.
 #[derive(Debug, Clone, Default)]
 pub struct Kernel {
     /// All of the machine's memory.
     pub memory_bytes: i64,
-    /// False where the kernel does not let this process lower a score (no CAP_SYS_RESOURCE).
+    /// Whether this process may lower an OOM score, which needs `CAP_SYS_RESOURCE`.
     pub(crate) may_lower_oom_score: bool,
     /// Whether limits are those of cgroups version 2.
     pub unified: bool,
@@ -29,13 +29,13 @@ pub struct Kernel {
     pub swap: requirements::Swap,
     /// Sizes of huge pages, in bytes.
     pub huge_pages: Vec<u64>,
-    /// `--cpu-cfs-quota=false`.
+    /// Whether CPU limits are not enforced (`--cpu-cfs-quota=false`).
     pub(crate) ignores_cpu_limits: bool,
     pub cpu_manager: CpuManager,
 }
 
 impl Kernel {
-    /// Asks the kernel that runs.
+    /// Reads the properties of the running kernel.
     pub fn read(memory_bytes: i64, cgroups: &Cgroups) -> Kernel {
         let unified = cgroups.is_unified();
         let swap = if unified {
@@ -80,7 +80,7 @@ fn may_lower_oom_score() -> bool {
         .is_some_and(|m| m & (1 << 24) != 0)
 }
 
-/// A container's resources as cgroup settings. One without a limit has that of its pod.
+/// Returns a container's resources as cgroup settings. A container without a limit gets the limit of its pod.
 pub(crate) fn linux_resources(
     pod: &Pod,
     container: &Container,
@@ -123,7 +123,8 @@ pub(crate) fn linux_resources(
     found
 }
 
-/// A container that runs out of memory ends as a whole.
+/// Returns a container's cgroup v2 settings: its swap limit, and `memory.oom.group`, so that all its processes are killed together when it
+/// runs out of memory.
 fn unified(kernel: &Kernel, swap_bytes: u64) -> HashMap<String, String> {
     let group = kernel.unified.then_some(("memory.oom.group", 1));
     let swap = (kernel.unified && kernel.counts_swap).then_some(("memory.swap.max", swap_bytes));
@@ -131,7 +132,7 @@ fn unified(kernel: &Kernel, swap_bytes: u64) -> HashMap<String, String> {
     both.map(|(k, v)| (k.to_string(), v.to_string())).collect()
 }
 
-/// Of each size as much as was asked for, which may be nothing.
+/// Returns the container's limit for each huge page size of the machine, which is zero if it asked for none.
 fn huge_pages(kernel: &Kernel, limit: impl Fn(&str) -> i64) -> Vec<cri::HugepageLimit> {
     let one = |bytes: &u64| {
         // Kubernetes and the kernel's cgroups name the same size in two ways.
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_of_the_pod_is_that_of_containers_without_one() {
+    fn containers_without_a_limit_get_the_pod_level_limit() {
         let pod = json!({"limits": {"cpu": "2", "memory": "64Mi", "hugepages-2Mi": "4Mi"}});
         let kernel = Kernel {
             huge_pages: vec![2 << 20, 1 << 30],
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_end_as_a_whole_and_do_not_swap() {
+    fn containers_are_oom_killed_as_a_group_and_do_not_swap() {
         let check = |unified, expect: &[(&str, &str)], swap| {
             let kernel = Kernel {
                 unified,

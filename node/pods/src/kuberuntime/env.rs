@@ -50,7 +50,7 @@ fn set(variables: &mut Variables, name: &str, value: String) {
     variables.insert(name.into(), value);
 }
 
-/// The containers of a pod get equal shares of this, since the runtime keeps each environment in memory.
+/// The maximum total size of a pod's environments. Its containers get equal shares, since the runtime keeps each environment in memory.
 const MAX_POD_BYTES: usize = 60 << 20;
 
 /// The bytes that are left for a container's environment and arguments: a small spec can expand to gigabytes.
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn order_and_references() {
+    fn env_is_built_in_order_and_references_are_expanded() {
         let map: ConfigMap =
             serde_json::from_value(json!({"data": {"a": "1", "b": "2"}})).expect("a map");
         let sources = Sources {
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing() {
+    fn missing_env_source_is_an_error_unless_it_is_optional() {
         let env = |source: Value| json!({"name": "c", "env": [{"name": "v", "valueFrom": source}]});
         let check = |source, expect: Result<&str, &str>| {
             let expect = expect.map(str::to_string).map_err(str::to_string);

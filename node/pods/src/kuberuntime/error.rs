@@ -1,4 +1,5 @@
-//! Why a container's configuration cannot be built. The texts are the kubelet's: they end in the container's status and in Events.
+//! The errors of building a container's configuration. The messages are the kubelet's, since they appear in the container's status and in
+//! Events.
 
 use std::path::PathBuf;
 

@@ -4,7 +4,7 @@
 
 use k8s_openapi::api::core::v1::Container;
 
-/// Linux starts no program with more than this in its environment and arguments.
+/// The maximum size of an expansion. Linux starts no program with more than this in its environment and arguments.
 pub(super) const MAX_BYTES: usize = 6 << 20;
 
 /// Replaces each `$(NAME)` that `lookup` knows; an unknown one stays, and `$$` is a literal `$`. Nothing is replaced once the
@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn probes_see_the_literal_values() {
+    fn exec_probes_expand_only_literal_env_values() {
         let env = serde_json::json!([{"name": "A", "value": "1"}, {"name": "A", "value": "2"}, {"name": "B", "valueFrom": {}}]);
         let container =
             serde_json::from_value(serde_json::json!({"env": env})).expect("a container");

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
-/// Bytes of a repository's path.
+/// The maximum length of a repository's path, in bytes.
 const MAX_PATH: usize = 255;
 
 static REFERENCE: LazyLock<Regex> = LazyLock::new(|| {
@@ -18,7 +18,7 @@ static REFERENCE: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(&whole).expect("the pattern is valid")
 });
 
-/// The texts are those that users of the kubelet see.
+/// The reason why an image name is invalid. The messages are the kubelet's.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidName {
     #[error("invalid repository name ({0}), cannot specify 64-byte hexadecimal strings")]
@@ -54,7 +54,7 @@ pub(crate) fn check(image: &str) -> Result<(), InvalidName> {
     digest.map_or(Ok(()), |(algorithm, hex)| check_digest(algorithm, hex))
 }
 
-/// What stands between the registry and the first colon.
+/// Returns the repository path of an image reference: the part between the registry and the first colon.
 fn repository(image: &str) -> String {
     let is_registry = |first: &str| {
         first == "localhost" || first.contains(|c: char| c == '.' || c == ':' || c.is_uppercase())

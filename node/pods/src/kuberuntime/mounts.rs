@@ -20,11 +20,11 @@ use crate::kuberuntime::resolv;
 /// A container's image volumes, by name.
 pub(crate) type Images = BTreeMap<String, ImageSource>;
 
-/// What mounts are made of.
+/// The inputs from which a container's mounts are built.
 pub(crate) struct Mounts<'a> {
     pub(crate) pod: &'a Pod,
     pub(crate) container: &'a Container,
-    /// The directory of all that is the pod's.
+    /// The pod's directory on the node.
     pub(crate) pod_dir: PathBuf,
     pub(crate) mounted: &'a Mounted,
     /// The images that the container has as volumes.
@@ -33,9 +33,9 @@ pub(crate) struct Mounts<'a> {
     pub(crate) pod_ips: &'a [String],
     pub(crate) cluster_domain: &'a str,
     pub(crate) restart_count: u32,
-    /// Whether the runtime makes read-only what is mounted below a read-only volume.
+    /// Whether the runtime supports recursive read-only mounts.
     pub(crate) recursive_read_only: bool,
-    /// Whose user ids the pod has: what it mounts is shown with the same.
+    /// The pod's user namespace, whose id mappings also apply to its mounts.
     pub(crate) users: &'a cri::UserNamespace,
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn is_recursive_read_only(
     }
 }
 
-/// Volumes whose content is the API's, not the containers'.
+/// Returns whether a volume's content comes from the API, and is not written by containers.
 fn is_content(volume: &Volume) -> bool {
     volume.config_map.is_some()
         || volume.secret.is_some()
@@ -75,7 +75,7 @@ fn container_path(mount: &VolumeMount) -> String {
     format!("{slash}{path}")
 }
 
-/// The mount of an image that the runtime has to make.
+/// Builds the CRI mount for an image volume that the runtime itself mounts.
 fn by_runtime(
     mount: &VolumeMount,
     image: &cri::ImageSpec,
@@ -121,7 +121,7 @@ pub(crate) fn devices(
 }
 
 impl Mounts<'_> {
-    /// All mounts in order. Touches the disk: not for a runtime thread.
+    /// Prepares all of the container's mounts, in order. It does blocking disk I/O, so do not call it on an async runtime thread.
     pub(crate) fn prepare(&self) -> Result<Vec<cri::Mount>, VolumeMountError> {
         let mut mounts = Vec::new();
         for (index, mount) in self.container.volume_mounts.iter().flatten().enumerate() {
@@ -140,7 +140,8 @@ impl Mounts<'_> {
         Ok(mounts)
     }
 
-    /// `mounts` are those of the container's volumes, in their order.
+    /// Creates the mount points for mounts that are nested in volumes with API content. `mounts` are those of the container's volumes, in
+    /// their order.
     fn make_nested_mount_points(&self, mounts: &[cri::Mount]) -> Result<(), VolumeMountError> {
         let volumes = spec::volumes(self.pod);
         for (volume_mount, outer) in self.container.volume_mounts.iter().flatten().zip(mounts) {
@@ -204,7 +205,8 @@ impl Mounts<'_> {
         })
     }
 
-    /// As in the kubelet, the directory of a claim's subPaths is named after its PersistentVolume.
+    /// Returns the path at which a subPath is bind-mounted. As in the kubelet, the directory of a claim's subPaths is named after its
+    /// PersistentVolume.
     fn subpath_target(&self, index: usize, volume: &str) -> PathBuf {
         let persistent = self.mounted.persistent_volumes.get(volume);
         let name = persistent.map_or(volume, String::as_str);
@@ -213,7 +215,8 @@ impl Mounts<'_> {
         self.pod_dir.join(below)
     }
 
-    /// Only the node's log has the cause of a failure, because it could tell the pod's owner about the host's files.
+    /// Bind-mounts a subPath of a volume and returns the mount point. The cause of a failure appears only in the node's log, because it
+    /// could tell the pod's owner about the host's files.
     fn bind_subpath(
         &self,
         index: usize,
@@ -316,7 +319,7 @@ fn write_if_changed(path: &Path, text: &str, mode: u32) -> std::io::Result<()> {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))
 }
 
-/// The containers' log directory, which the runtime expects to exist.
+/// Creates a container's log directory, which the runtime expects to exist.
 pub(crate) fn create_log_directory(pod: &Pod, container: &str) -> std::io::Result<()> {
     let directory =
         node_runtime::logs::log_directory(spec::namespace(pod), spec::name(pod), spec::uid(pod));
@@ -329,7 +332,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn what_is_read_only_to_the_ground() {
+    fn recursive_read_only_depends_on_the_mount_and_runtime_support() {
         let check = |more: Value, features, expect: Result<bool, &str>| {
             let mut mount = json!({"name": "v", "mountPath": "/v"});
             mount
@@ -356,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn subpaths_have_the_kubelets_directories_and_message() {
+    fn subpaths_use_the_directories_and_error_message_of_the_kubelet() {
         let directory = tempfile::tempdir().expect("a directory");
         let mounts = Mounts {
             pod: &Pod::default(),

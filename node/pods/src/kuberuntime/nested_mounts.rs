@@ -47,7 +47,7 @@ fn directly_inside<'a>(
     direct.cloned().collect()
 }
 
-/// Without `.` and `..`, so that nothing leads out of a volume.
+/// Normalizes a path by removing `.` and `..`, so that it cannot lead out of a volume.
 fn cleaned(path: &str) -> PathBuf {
     let mut clean = PathBuf::new();
     for component in Path::new(path).components() {
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn each_inner_mount_gets_a_point_of_its_own_type_and_none_outside() {
+    fn nested_mounts_get_mount_points_of_their_type_only_inside_the_volume() {
         let directory = tempfile::tempdir().unwrap();
         let (volume, file) = (directory.path().join("v"), directory.path().join("file"));
         std::fs::create_dir(&volume).unwrap();

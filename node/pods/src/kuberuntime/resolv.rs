@@ -10,13 +10,13 @@ use node_core::spec;
 const MAX_NAMESERVERS: usize = 3;
 /// The most search domains that Kubernetes allows.
 const MAX_SEARCHES: usize = 32;
-/// The longest search domain and search line, in bytes. Some versions of glibc abort at more.
+/// The maximum length of a search domain, in bytes. Some versions of glibc abort if a domain or the search line exceeds its limit.
 const MAX_DOMAIN: usize = 253;
 const MAX_SEARCH_LINE: usize = 2048;
 /// The longest host name of the kernel, in bytes.
 const MAX_HOSTNAME: usize = 63;
 
-/// What DNS is on this cluster and this node.
+/// The DNS settings of the cluster and of this node.
 #[derive(Debug, Clone, Default)]
 pub struct ClusterDns {
     pub servers: Vec<String>,
@@ -46,7 +46,7 @@ fn parse(text: &str) -> DnsConfig {
     config
 }
 
-/// A later option replaces an earlier one of the same name.
+/// Sets a resolver option, replacing an earlier option of the same name.
 fn set_option(config: &mut DnsConfig, option: &str) {
     config
         .options
@@ -54,7 +54,7 @@ fn set_option(config: &mut DnsConfig, option: &str) {
     config.options.push(option.into());
 }
 
-/// What the pod's `resolv.conf` shall say.
+/// Returns the DNS configuration for the pod's `resolv.conf`.
 pub(crate) fn dns_config(pod: &Pod, dns: &ClusterDns) -> DnsConfig {
     let mut config = unlimited(pod, dns);
     config.servers.truncate(MAX_NAMESERVERS);
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_of_the_host_is_normalized_and_limited() {
+    fn host_resolv_conf_is_normalized_and_limited() {
         let options = serde_json::json!([{"name": "edns0", "value": ""}]);
         let pod = serde_json::json!({"spec": {"dnsPolicy": "Default", "dnsConfig": {"options": options}}});
         let pod: Pod = serde_json::from_value(pod).expect("a pod");

@@ -11,11 +11,11 @@ use node_runtime::logs::log_directory;
 use crate::kuberuntime::resolv;
 use crate::kuberuntime::resolv::ClusterDns;
 
-/// What a sandbox gets from its node.
+/// The inputs from the node for a sandbox's configuration.
 pub struct SandboxInputs<'a> {
     pub dns: &'a ClusterDns,
     pub(crate) cgroup_parent: &'a str,
-    /// Whose user ids the pod has.
+    /// The pod's user namespace.
     pub(crate) users: &'a cri::UserNamespace,
 }
 
@@ -75,7 +75,7 @@ fn port_mappings(pod: &Pod) -> Vec<cri::PortMapping> {
         .collect()
 }
 
-/// Which of the node's namespaces the pod shares, besides its `users`.
+/// Returns the sandbox's namespace options: which of the node's namespaces the pod shares, and its user namespace `users`.
 pub(crate) fn namespaces(pod: &Pod, users: &cri::UserNamespace) -> cri::NamespaceOption {
     let spec = pod.spec.as_ref();
     let node_or = |shared: Option<bool>, otherwise: cri::NamespaceMode| -> i32 {
@@ -127,7 +127,7 @@ pub(crate) fn supplemental_groups(context: &PodSecurityContext) -> Vec<i64> {
     groups
 }
 
-/// What becomes of the groups that the image gives a container's user.
+/// Returns the pod's `supplementalGroupsPolicy`, which decides whether the groups that the image gives a container's user are kept.
 pub(crate) fn groups_policy(context: &PodSecurityContext) -> cri::SupplementalGroupsPolicy {
     match context.supplemental_groups_policy.as_deref() {
         Some("Strict") => cri::SupplementalGroupsPolicy::Strict,
@@ -208,7 +208,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn identity_ports_and_namespaces() {
+    fn sandbox_config_has_the_identity_ports_and_namespaces_of_the_pod() {
         let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u", "labels": {"a": "b"}},
             "spec": {"hostPID": true, "containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 8080}, {"containerPort": 81}]}]}}))
         .expect("a pod");

@@ -1,5 +1,5 @@
-//! Host UID and GID ranges for pods with a user namespace (`hostUsers: false`): a range for each, no two the same at a time,
-//! kept beside the pod's volumes over a restart of the agent, as the kubelet keeps them.
+//! Host UID and GID ranges for pods with a user namespace (`hostUsers: false`). Each pod gets a distinct range, which is stored beside its
+//! volumes so that it survives a restart of the agent, as in the kubelet.
 //!
 //! Upstream: `pkg/kubelet/userns`.
 
@@ -11,7 +11,7 @@ use k8s_cri::v1 as cri;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-/// Ids of one pod. The node's own users are in the first range, which no pod gets.
+/// The number of ids in one pod's range. The node's own users are in the first range, which no pod gets.
 const LENGTH: u32 = 1 << 16;
 const FILE_NAME: &str = "userns";
 
@@ -43,7 +43,7 @@ impl Mappings {
         }
     }
 
-    /// The first id, of mappings that this agent can have written.
+    /// Returns the first host id of the range, or `None` if this agent cannot have written these mappings.
     fn first(&self) -> Option<u32> {
         let first = self.uid_mappings.first()?.host_id;
         let good = first >= LENGTH && first.is_multiple_of(LENGTH);
@@ -60,14 +60,14 @@ pub enum AllocateError {
     Write(#[source] std::io::Error),
 }
 
-/// The ranges in use.
+/// The allocator of pods' user id ranges.
 pub struct UserIds {
     pods_dir: PathBuf,
-    /// First ids, by pod.
+    /// The first id of each pod's range, keyed by the pod's uid.
     used: Mutex<BTreeMap<String, u32>>,
 }
 
-/// The users of the node itself.
+/// Returns the user namespace setting of a pod that shares the node's users.
 pub(crate) fn of_node() -> cri::UserNamespace {
     cri::UserNamespace {
         mode: cri::NamespaceMode::Node.into(),
@@ -76,7 +76,7 @@ pub(crate) fn of_node() -> cri::UserNamespace {
 }
 
 impl UserIds {
-    /// Ranges of pods with a directory below `pods_dir`; those of an earlier run of the agent are still theirs.
+    /// Creates the allocator for pods with a directory below `pods_dir`. Pods keep the ranges from an earlier run of the agent.
     pub fn new(pods_dir: &Path) -> UserIds {
         let entries = std::fs::read_dir(pods_dir).into_iter().flatten().flatten();
         let restored = entries.filter_map(|entry| {
@@ -118,13 +118,13 @@ impl UserIds {
         })
     }
 
-    /// Nothing of the pod is left: another may have its range.
+    /// Releases the range of a pod of which nothing is left, so that another pod may get it.
     pub fn release(&self, uid: &str) {
         self.used.lock().remove(uid);
     }
 }
 
-/// On the disk before the pod runs: after a loss of power another pod would get the same ids.
+/// Durably writes a pod's id mappings. This must precede the pod's start, or after a power loss another pod could get the same ids.
 fn write_mappings(directory: &Path, mappings: &Mappings) -> std::io::Result<()> {
     std::fs::create_dir_all(directory)?;
     let (path, text) = (directory.join(FILE_NAME), serde_json::to_vec(mappings)?);
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_have_ids_of_their_own_and_keep_them() {
+    fn pods_get_distinct_user_id_ranges_and_keep_them() {
         let directory = tempfile::tempdir().expect("a directory");
         let first = |ids: &UserIds, uid: &str| {
             let found = ids.allocate(uid).expect("a range");

@@ -4,24 +4,24 @@ use jiff::Timestamp;
 use k8s_openapi::jiff;
 use node_core::waiting::Waiting;
 
-/// Why a container is killed: chooses its grace period.
+/// The reason why a container is killed, which determines its grace period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KillReason {
-    /// Its sandbox went away.
+    /// The container's sandbox is gone.
     Replaced,
-    /// Its spec changed: another one follows in any case.
+    /// The container's spec changed, so a new container replaces it in any case.
     Changed,
     /// The liveness probe failed.
     LivenessProbe,
     /// The startup probe failed.
     StartupProbe,
-    /// Another container's exit restarts all: it gets the minimum grace period.
+    /// Another container's exit restarts all containers. This container gets the minimum grace period.
     RestartAll,
-    /// It is in an unknown state.
+    /// The container is in an unknown state.
     Unknown,
 }
 
-/// One step.
+/// One step that brings a pod towards its desired state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Create the pod's sandbox for the `attempt`th time.
@@ -30,7 +30,7 @@ pub enum Action {
     StopSandbox { id: String },
     /// Remove a stopped sandbox.
     RemoveSandbox { id: String },
-    /// Kill a container; `message` is the event's.
+    /// Kill a container; `message` is the message of the Event.
     Kill {
         id: String,
         name: String,
@@ -53,8 +53,8 @@ pub enum Action {
         until: Timestamp,
         waiting: Waiting,
     },
-    /// Remove a dead container that nobody will ask for.
+    /// Remove a dead container that is no longer needed.
     RemoveContainer { id: String },
-    /// The pod has ended by itself: stop what is left, give back its resources.
+    /// The pod has run to completion: stop what is left, and release its resources.
     Finish,
 }

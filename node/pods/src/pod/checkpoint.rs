@@ -1,6 +1,6 @@
-//! A pod's spec and last status in its directory: what an agent knows of it that starts while no master answers.
+//! A checkpoint of a pod's spec and last status in its directory, for an agent that starts while no master responds.
 //!
-//! It is not synced to disk. After a power cut nothing runs that it would be needed for, and a damaged one counts as none.
+//! It is not synced to disk, since after a power cut nothing runs that would need it. A damaged checkpoint is treated as missing.
 
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -33,7 +33,7 @@ pub(super) fn write(directory: &Path, pod: &Pod, status: &PodStatus) -> io::Resu
     std::fs::rename(draft, file)
 }
 
-/// The worker's status with the claims that the control plane has written into the pod's.
+/// Returns the worker's status with the resource claim statuses that the control plane has written to the pod.
 pub(crate) fn with_claims(pod: &Pod, status: &PodStatus) -> PodStatus {
     let theirs = pod.status.as_ref();
     PodStatus {
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_written_again_only_if_it_differs_or_is_missing() {
+    fn checkpoint_is_rewritten_only_if_it_differs_or_is_missing() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join(FILE_NAME);
         let inode = || file.metadata().ok().map(|metadata| metadata.ino());

@@ -23,7 +23,7 @@ pub(crate) const KUBELET_CONDITIONS: [&str; 8] = [
     restart_all::CONDITION,
 ];
 
-/// Others write this condition too: it is the node's only with [`BY_KUBELET`].
+/// The condition type `DisruptionTarget`. Other components write it too, so the node owns it only if its reason is [`BY_KUBELET`].
 pub(super) const DISRUPTION_TARGET: &str = "DisruptionTarget";
 pub(super) const BY_KUBELET: &str = "TerminationByKubelet";
 

@@ -1,4 +1,4 @@
-//! The part of the decision about ordinary containers. Pure.
+//! Decides the next actions for a pod's regular containers. Pure.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container as Spec, Pod};
@@ -10,7 +10,7 @@ use super::decide::{kill, start};
 use super::resize;
 use crate::observed::{Container, Observed, Sandbox, State};
 
-/// Adds the steps about ordinary containers; false if all have ended and none will start again.
+/// Adds the actions for the pod's regular containers. Returns false if all have ended and none will start again.
 pub(super) fn decide(
     pod: &Pod,
     observed: &Observed,

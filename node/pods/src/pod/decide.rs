@@ -1,7 +1,7 @@
 //! Computes a pod's next actions from its desired and observed state (`computePodActions`). Pure; the clock is an argument.
 //!
-//! It returns the steps that can be taken now; the worker takes them, looks again and asks again, until the result is empty
-//! or only holds back. A pod that is being terminated is not decided here: nothing of it is started any more.
+//! It returns the actions that can be taken now. The worker performs them, observes the pod again and repeats, until the result is empty or
+//! only delays starts. A terminating pod is not decided here, since nothing of it is started any more.
 //!
 //! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_manager.go`.
 
@@ -21,7 +21,7 @@ use crate::observed::{Container, Observed, Sandbox, State};
 /// Dead containers kept for each name, for `kubectl logs --previous` and the last state.
 const DEAD_CONTAINERS_KEPT: usize = 1;
 
-/// The steps to take now.
+/// Returns the actions to take now to bring the pod to its desired state.
 pub fn decide(pod: &Pod, observed: &Observed, now: Timestamp) -> Vec<Action> {
     if observed.terminating {
         return Vec::new();
@@ -65,7 +65,7 @@ fn usable_sandbox<'a>(pod: &Pod, observed: &'a Observed) -> Option<&'a Sandbox> 
     usable.then_some(newest)
 }
 
-/// Clears the old sandbox away and creates a new one, unless nothing would run in it.
+/// Returns the actions that stop the old sandbox and create a new one. No new sandbox is created if nothing would run in it.
 fn replace_sandbox(pod: &Pod, observed: &Observed) -> Vec<Action> {
     let attempt = observed.sandboxes.first().map_or(0, |s| s.attempt + 1);
     if !anything_to_run(pod, observed) {
@@ -86,14 +86,15 @@ fn replace_sandbox(pod: &Pod, observed: &Observed) -> Vec<Action> {
     actions
 }
 
-/// Dead sandboxes are stopped too, as by the kubelet: only that gives their addresses back.
+/// Returns the actions that stop these sandboxes. As in the kubelet, dead sandboxes are stopped too, since only that releases their
+/// addresses.
 fn stop_sandboxes(sandboxes: &[Sandbox], observed: &Observed) -> Vec<Action> {
     let is_left = |s: &&Sandbox| s.ready || !observed.stopped.contains(&s.id);
     let stop = |s: &Sandbox| Action::StopSandbox { id: s.id.clone() };
     sandboxes.iter().filter(is_left).map(stop).collect()
 }
 
-/// Whether a new sandbox would have a container to hold.
+/// Returns whether any container would run in a new sandbox.
 fn anything_to_run(pod: &Pod, observed: &Observed) -> bool {
     if observed.containers.is_empty() {
         return true;
@@ -169,7 +170,7 @@ pub(super) fn start(pod: &Pod, container: &Spec, observed: &Observed, now: Times
     }
 }
 
-/// Dead containers beyond those kept, and old sandboxes that nothing is left of.
+/// Returns the actions that remove dead containers beyond those that are kept, and old sandboxes that have no containers left.
 fn garbage(observed: &Observed) -> Vec<Action> {
     let mut dead: HashMap<&str, usize> = HashMap::new();
     let mut kept_sandboxes: Vec<&str> = Vec::new();

@@ -101,7 +101,7 @@ fn check(spec: Value, containers: &[&str], expect: &str) {
 }
 
 #[test]
-fn sandbox_first() {
+fn sandbox_is_created_first_and_replaced_when_it_is_not_ready() {
     let p = pod(json!({"containers": [{"name": "a"}]}));
     assert_eq!(text(&decide(&p, &Observed::default(), at(1))), "sandbox 0");
     let mut lost = observed(&["a running"]);
@@ -144,7 +144,7 @@ fn a_pod_that_never_restarts_gets_no_second_sandbox_once_it_has_a_container() {
 }
 
 #[test]
-fn restart_policies() {
+fn containers_restart_according_to_the_restart_policy() {
     let spec = |policy: &str| json!({"restartPolicy": policy, "containers": [{"name": "a"}]});
     check(spec("Always"), &[], "start a 0");
     check(spec("Always"), &["a running"], "");
@@ -156,14 +156,14 @@ fn restart_policies() {
 }
 
 #[test]
-fn one_of_two_ended() {
+fn pod_finishes_only_when_all_its_containers_have_ended() {
     let spec = json!({"restartPolicy": "Never", "containers": [{"name": "a"}, {"name": "b"}]});
     check(spec.clone(), &["a 0", "b running"], "");
     check(spec, &["a 0", "b 0"], "finish");
 }
 
 #[test]
-fn init_containers_one_by_one() {
+fn init_containers_run_one_after_another() {
     let spec = json!({"restartPolicy": "Never", "initContainers": [{"name": "i"}, {"name": "j"}], "containers": [{"name": "a"}]});
     check(spec.clone(), &[], "start i 0");
     check(spec.clone(), &["i running"], "");
@@ -175,7 +175,7 @@ fn init_containers_one_by_one() {
 }
 
 #[test]
-fn sidecars_stay_and_hold_back_until_started() {
+fn sidecars_keep_running_and_block_later_containers_until_started() {
     let spec = json!({"restartPolicy": "Never", "containers": [{"name": "a"}],
         "initContainers": [{"name": "s", "restartPolicy": "Always", "startupProbe": {}}]});
     check(spec.clone(), &["s running"], "");
@@ -196,7 +196,7 @@ fn sidecars_stay_and_hold_back_until_started() {
 }
 
 #[test]
-fn crash_loop_holds_back() {
+fn crash_loop_backoff_delays_the_restart() {
     let spec = json!({"containers": [{"name": "a"}]});
     let mut crashed = observed(&["a 1"]);
     crashed
@@ -210,7 +210,7 @@ fn crash_loop_holds_back() {
 }
 
 #[test]
-fn failed_probes_kill() {
+fn failed_probes_kill_the_container() {
     let p = pod(json!({"containers": [{"name": "a"}]}));
     let mut sick = observed(&["a running"]);
     sick.probes.insert(
@@ -227,7 +227,7 @@ fn failed_probes_kill() {
 }
 
 #[test]
-fn changed_image_restarts() {
+fn changed_image_restarts_the_container() {
     let p = pod(json!({"containers": [{"name": "a", "image": "new"}]}));
     let mut old = observed(&["a running"]);
     old.containers[0].hash = "0".into();
@@ -238,7 +238,7 @@ fn changed_image_restarts() {
 }
 
 #[test]
-fn the_dead_are_removed_but_one() {
+fn dead_containers_are_removed_except_the_newest() {
     let spec = json!({"containers": [{"name": "a"}]});
     let mut many = observed(&["a running", "a 1", "a 2"]);
     many.containers[2].id = "oldest".into();
@@ -270,9 +270,9 @@ fn ephemeral_containers_run_once() {
     check(once, &["a 0", "e running"], "finish");
 }
 
-/// A container that ends well when it is killed to be replaced is started again all the same, and at once.
+/// A container that exits with 0 when it is killed to be replaced is still started again, and at once.
 #[test]
-fn a_replaced_container_has_a_successor() {
+fn replaced_container_restarts_at_once_even_after_exit_code_0() {
     let spec = pod(json!({"restartPolicy": "OnFailure", "containers": [{"name": "a"}]}));
     let mut ended = observed(&["a 0"]);
     ended.intents.replaced.insert("id-a".into());
@@ -282,7 +282,7 @@ fn a_replaced_container_has_a_successor() {
     assert_eq!(text(&decide(&spec, &ended, at(101))), "start a 1");
 }
 
-/// The steps of a restart of all containers, as `NAME STATE RESTARTS_OF_ALL` are found.
+/// Checks the actions of a restart of all containers. Each observed container is written as `NAME STATE RESTARTS_OF_ALL`.
 #[test]
 fn one_exit_restarts_all_containers_once() {
     let rule = json!({"action": "RestartAllContainers", "exitCodes": {"operator": "NotIn", "values": [0]}});

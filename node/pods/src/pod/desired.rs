@@ -1,4 +1,4 @@
-//! What a pod's worker is told, and what it tells others.
+//! The inputs of a pod's worker, and the progress that it reports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,23 +8,24 @@ use node_core::spec;
 use node_core::termination::Termination;
 use tokio::sync::{Notify, watch};
 
-/// What is wanted of the pod.
+/// The desired state of a pod.
 #[derive(Debug, Clone)]
 pub struct Desired {
     pub pod: Arc<Pod>,
     /// The object or the manifest is gone: whatever still runs must end.
     pub gone: bool,
-    /// False while it is known only from its checkpoint: it may have been deleted, so nothing of it is started.
+    /// Whether the pod is confirmed to exist. While it is known only from its checkpoint it may have been deleted, so nothing of it is
+    /// started.
     pub(crate) confirmed: bool,
-    /// The node ends it, and its object stays.
+    /// The node's decision to terminate the pod, whose API object stays.
     pub(crate) termination: Option<Termination>,
-    /// It is stopped for a shutdown, with at most this grace period, and not ended.
+    /// The maximum grace period with which the pod is stopped for a shutdown, without getting a final phase.
     pub(crate) suspension: Option<Duration>,
-    /// It gets no sandbox while a container of these runs.
+    /// The deleted pods whose containers must end before this pod gets a sandbox.
     pub(crate) predecessors: Vec<Predecessor>,
 }
 
-/// A deleted pod with the name or a claim of a newer one.
+/// A deleted pod that shares its name or a claim with a newer pod.
 #[derive(Debug, Clone)]
 pub(crate) struct Predecessor {
     pub(crate) name: String,
@@ -32,7 +33,7 @@ pub(crate) struct Predecessor {
 }
 
 impl Desired {
-    /// A pod that shall run.
+    /// Returns the desired state of a pod that should run.
     pub fn new(pod: Arc<Pod>) -> Desired {
         Desired {
             pod,
@@ -49,7 +50,8 @@ impl Desired {
         self.gone || self.pod.metadata.deletion_timestamp.is_some()
     }
 
-    /// At least one second, as with the kubelet, unless the node itself allows none.
+    /// Returns the grace period in seconds for stopping the pod. It is at least one second, as with the kubelet, unless the node itself
+    /// allows none.
     pub(super) fn grace_period_seconds(&self) -> i64 {
         let own = spec::grace_period_seconds(&self.pod).max(1);
         let limit = self.termination.as_ref().and_then(|t| t.grace_period);
@@ -67,29 +69,29 @@ impl Desired {
     }
 }
 
-/// How far a worker has come.
+/// The progress that a pod's worker reports.
 #[derive(Debug, Default)]
 pub struct Progress {
     /// Nothing of the pod runs or will run.
     pub stopped: bool,
-    /// It is deleted and its containers have ended, though the runtime may fail to stop its sandbox.
+    /// Whether the pod is deleted and its containers have ended, even if the runtime fails to stop its sandbox.
     pub(crate) containers_ended: bool,
-    /// Its volumes and its cgroup are gone.
+    /// Whether the pod's volumes and its cgroup have been removed.
     pub(crate) reclaimed: bool,
-    /// It has stopped for a shutdown, and its volumes are unmounted.
+    /// Whether the pod has stopped for a shutdown, and its volumes are unmounted.
     pub(crate) suspended: bool,
     /// The latest status, which the API may not have yet.
     pub status: Option<Arc<PodStatus>>,
 }
 
-/// What connects a worker with the rest of the agent, besides [`Desired`].
+/// The notifications that connect a pod's worker with the rest of the agent, besides [`Desired`].
 #[derive(Clone, Default)]
 pub struct Wakers {
-    /// The runtime has news.
+    /// Notified when the pod has changed in the runtime.
     pub runtime: Arc<Notify>,
     /// An object that the pod refers to has changed.
     pub objects: Arc<Notify>,
-    /// The object in the API that takes the status, with every change: the pod itself, or the mirror of a static pod.
+    /// The API object to which the status is written, updated with every change: the pod itself, or the mirror of a static pod.
     pub(crate) object: watch::Sender<Option<Arc<Pod>>>,
     pub progress: watch::Sender<Progress>,
 }

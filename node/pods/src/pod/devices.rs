@@ -1,4 +1,5 @@
-//! The pod's devices in the life of its worker: asked for before the sandbox, given back after the last container.
+//! The worker's handling of a pod's devices: they are requested before the sandbox is created, and released after the last container has
+//! ended.
 
 use k8s_openapi::api::core::v1::Pod;
 use node_core::spec;
@@ -8,7 +9,7 @@ use node_resources::devices::DeviceError;
 use super::worker::{Interrupted, Worker};
 
 impl Worker {
-    /// Whether the pod has its devices. They come before the sandbox, since a CNI plugin may ask for them.
+    /// Prepares the pod's devices and returns whether it has them. This precedes the sandbox, since a CNI plugin may ask for them.
     pub(super) async fn prepare_devices(&mut self, pod: &Pod) -> Result<bool, Interrupted> {
         let resources = self.deps.resources.clone();
         let Err(error) = self.wait(pod, resources.prepare_devices(pod)).await? else {
@@ -34,7 +35,7 @@ impl Worker {
         Ok(false)
     }
 
-    /// Whether the pod has given its devices back.
+    /// Releases the pod's devices, and returns whether that succeeded.
     pub(super) async fn release_devices(&self, pod: &Pod) -> bool {
         let Err(error) = self.deps.resources.release_devices(spec::uid(pod)).await else {
             return true;

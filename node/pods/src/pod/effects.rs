@@ -14,7 +14,7 @@ use super::worker::{Interrupted, Worker};
 use crate::planted::Fault;
 
 impl Worker {
-    /// Takes the steps, as far as they can be taken without observing the pod again. True if something has changed.
+    /// Performs the actions, as far as possible without observing the pod again. Returns true if something has changed.
     pub(super) async fn effects(
         &mut self,
         pod: &Arc<Pod>,
@@ -88,7 +88,7 @@ impl Worker {
         }
     }
 
-    /// The restart is decided before the kill: a hung process may well exit with 0 on SIGTERM.
+    /// Records that a container will be restarted, before it is killed, because a hung process may well exit with 0 on SIGTERM.
     fn record_kill(&mut self, pod: &Pod, id: &str, name: &str, reason: KillReason) {
         let restarts =
             spec::container(pod, name).is_some_and(|c| spec::restarts_when_unhealthy(pod, c));

@@ -10,7 +10,7 @@ use super::actions::Action;
 use super::decide::start;
 use crate::observed::{Observed, State};
 
-/// Adds a start for each that never ran: also while init containers are still at work.
+/// Adds a start action for each ephemeral container that has never run, even while init containers are still running.
 pub(super) fn decide(pod: &Pod, observed: &Observed, now: Timestamp, actions: &mut Vec<Action>) {
     for container in containers(pod) {
         let last = observed.latest(&container.name);

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 use crate::interfaces::Dependencies;
 use crate::probes::http_get::{GetError, Target};
 
-/// How hooks name themselves to the container.
+/// The `User-Agent` of the HTTP requests of lifecycle hooks.
 const USER_AGENT: &str = "kube-lifecycle/1.36";
 /// How long a hook may take where nothing else limits it.
 const TIMEOUT: Duration = Duration::from_secs(24 * 3600);
@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// Why a hook failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HookError {
-    /// The command and its output may contain passwords.
+    /// The hook's command exited with this code. The command and its output are left out, since they may contain passwords.
     #[error("the command exited with {0}")]
     Exited(i32),
     #[error("{}", node_runtime::cri::describe(.0))]
@@ -59,7 +59,7 @@ impl Hook<'_> {
         Ok(())
     }
 
-    /// Any response is a success. A server that does not speak HTTPS is asked again by HTTP.
+    /// Sends the hook's HTTP GET; any response is a success. If the server does not speak HTTPS, the request is retried over HTTP.
     async fn get(&self, target: Target) -> Result<(), GetError> {
         let Err(error) = target.get(USER_AGENT, TIMEOUT).await else {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The part of the decision about init containers: one after the other, sidecars (KEP-753) staying behind. Pure.
+//! Decides the next actions for a pod's init containers, which run one after another while sidecars (KEP-753) keep running. Pure.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container as Spec, Pod};
@@ -10,7 +10,7 @@ use super::decide::{kill, start};
 use super::resize;
 use crate::observed::{Container, Observed, Sandbox, State};
 
-/// How far initialization has come.
+/// The progress of a pod's initialization.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Progress {
     /// Ordinary containers have to wait.
@@ -21,7 +21,7 @@ pub(super) enum Progress {
     Failed,
 }
 
-/// Adds the steps about init containers and says how far they are.
+/// Adds the actions for the pod's init containers, and returns the progress of initialization.
 pub(super) fn decide(
     pod: &Pod,
     observed: &Observed,
@@ -102,13 +102,13 @@ fn ordinary(
     Progress::Pending
 }
 
-/// It may still run, so its successor waits.
+/// Returns the action that kills a container in an unknown state. It may still be running, so its replacement must wait.
 fn kill_unknown(container: &Container) -> Action {
     let message = "Init container is in \"unknown\" state, try killing it before restart";
     kill(container, KillReason::Unknown, message.into())
 }
 
-/// Keeps a sidecar running; true once what comes after it may start.
+/// Adds the actions that keep a sidecar running. Returns true once the containers after it may start.
 fn sidecar(
     pod: &Pod,
     container: &Spec,

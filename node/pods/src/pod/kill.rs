@@ -23,12 +23,12 @@ use crate::planted::Fault;
 
 /// The least time between SIGTERM and SIGKILL, in seconds.
 const MINIMUM_GRACE_SECONDS: u64 = 2;
-/// Longer grace periods would overflow the clock, or the runtime's.
+/// The maximum grace period. A longer one would overflow the agent's clock or the runtime's.
 const MAXIMUM_GRACE_SECONDS: i64 = 365 * 24 * 3600;
 /// The delay before a stop that failed is tried again, while the grace period lasts.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// One step that the runtime did not take, in the kubelet's words.
+/// Formats the error of a failed runtime call as the kubelet does.
 pub(super) fn failure(action: &str, target: &str, error: &str, status: &tonic::Status) -> String {
     let why = describe(status);
     format!("failed to {action:?} for {target:?} with {error}: {why:?}")
@@ -39,7 +39,7 @@ pub(super) fn failure(action: &str, target: &str, error: &str, status: &tonic::S
 pub(super) struct PreStopHooks(Arc<Mutex<BTreeMap<String, Shared<BoxFuture<'static, ()>>>>>);
 
 impl PreStopHooks {
-    /// Cancels and forgets the hooks of the other containers.
+    /// Cancels and forgets the hooks of the containers for which `is_kept` is false.
     pub(super) fn retain(&self, is_kept: impl Fn(&str) -> bool) {
         self.0.lock().retain(|id, _| is_kept(id));
     }
@@ -60,7 +60,7 @@ fn after(seconds: i64) -> Instant {
 }
 
 impl Killer<'_> {
-    /// The grace period begins now.
+    /// Creates a killer for a pod's containers, whose grace period begins now.
     pub(super) fn new(
         deps: Arc<Dependencies>,
         pod: &Pod,
@@ -85,25 +85,27 @@ impl Killer<'_> {
         }
     }
 
-    /// Kills one container; `message` is the Event's. True if it is dead.
+    /// Kills one container, and records an Event with `message`. Returns true if the container is dead.
     pub(super) async fn one(&self, id: &str, name: &str, message: &str) -> bool {
         self.kill(id, name, message, async {}).await.is_ok()
     }
 
-    /// Kills all of `running`, and says what the runtime could not stop.
+    /// Kills all containers in `running`, and returns the errors for those that the runtime could not stop.
     pub(super) async fn all(&self, running: &[Container]) -> Vec<String> {
         let left = watch::Sender::new(running.iter().map(|c| self.turn(c)).collect());
         let kills: Vec<_> = running.iter().map(|c| self.in_turn(c, &left)).collect();
         join_all(kills).await.into_iter().flatten().collect()
     }
 
-    /// None for those that go first; then the sidecars, from the last.
+    /// Returns a container's position in the termination order: `None` for containers that are stopped first, then the sidecars, starting
+    /// with the last.
     fn turn(&self, container: &Container) -> Option<usize> {
         let mut init = spec::init_containers(self.pod).iter().rev();
         init.position(|c| c.name == container.name && spec::is_sidecar(c))
     }
 
-    /// `left` has the turn of each container that still runs.
+    /// Kills a container once those before it in the termination order have ended, and returns the error if that fails. `left` has the
+    /// position of each container that still runs.
     async fn in_turn(
         &self,
         container: &Container,
@@ -165,7 +167,8 @@ impl Killer<'_> {
         }
     }
 
-    /// The call is repeated when the grace period is shortened: the runtime only waits in it.
+    /// Asks the runtime to stop a container. The call is repeated when the grace period is shortened, which is safe since the runtime only
+    /// waits in it.
     async fn stop(&self, id: &str) -> Result<(), tonic::Status> {
         let mut deadline = self.deadline.subscribe();
         loop {
@@ -185,7 +188,7 @@ impl Killer<'_> {
         }
     }
 
-    /// Runs the container's hook, or goes on with the one that an interrupted kill has begun.
+    /// Runs the container's preStop hook, or keeps waiting for the hook that an interrupted kill has started.
     async fn pre_stop(&self, id: &str, name: &str) {
         if Fault::RepeatedPreStop.is_planted() {
             self.pre_stop_hooks.retain(|other| other != id);

@@ -1,4 +1,5 @@
-//! Reads a pod's state from the runtime: its sandboxes and containers, newest first. What cannot change any more is asked once.
+//! Reads a pod's state from the runtime: its sandboxes and containers, newest first. State that can no longer change is requested only
+//! once.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -22,15 +23,15 @@ const LOG_MESSAGE_LIMIT: usize = 2048;
 /// The most lines of a log in a termination message.
 const LOG_MESSAGE_LINES: usize = 80;
 
-/// One pod's eyes.
+/// Reads one pod's sandboxes and containers from the runtime, and caches what cannot change.
 pub struct Observer {
     deps: Arc<Dependencies>,
     uid: String,
-    /// Whether the node's primary address is IPv6: a pod's is of the same family.
+    /// Whether the node's primary address is IPv6. A pod's primary address is of the same family.
     ipv6_first: bool,
     /// Dead containers, by id: they do not change.
     dead: HashMap<String, Container>,
-    /// Sandboxes that were seen with an address, by id: the runtime forgets it when they stop.
+    /// The sandboxes that were seen with an address, by id. The runtime forgets the address when a sandbox stops.
     sandboxes: HashMap<String, Sandbox>,
     /// The newest container of each name that has run.
     newest: HashMap<String, Container>,
@@ -195,8 +196,8 @@ fn from_status(status: &ContainerStatus) -> Option<Container> {
     })
 }
 
-/// A container that somebody removed from the runtime counts as exited until its successor is there. Otherwise its restart count
-/// would begin again, and one that must not be restarted would run twice.
+/// Adds the containers that were removed from the runtime externally, as exited, until their replacement exists. Otherwise the restart
+/// count would start over, and a container that must not be restarted would run twice.
 fn add_removed(
     newest: &mut HashMap<String, Container>,
     listed: &mut Vec<Container>,
@@ -226,7 +227,7 @@ fn add_removed(
     }
 }
 
-/// What the container wrote down before it ended, or the end of its log if it may stand in.
+/// Returns the termination message that the container wrote, or the end of its log if its policy allows that fallback.
 fn termination_message(status: &cri::ContainerStatus) -> Option<String> {
     let message_path = status.annotations.get(labels::TERMINATION_MESSAGE_PATH)?;
     let mount = status
@@ -256,7 +257,8 @@ fn read_limited(path: &Path) -> String {
 mod tests {
     use super::*;
 
-    /// Each listing has the containers `a` as `RESTART_COUNT STATE`; what the pod is seen to have after the last one.
+    /// Feeds in successive listings of the containers named `a`, each as `RESTART_COUNT STATE`, and checks the pod's observed containers
+    /// after the last listing.
     fn check(listings: &[&[(u32, State)]], expected: &str) {
         let (mut newest, mut listed) = (HashMap::new(), Vec::new());
         for listing in listings {

@@ -5,7 +5,7 @@
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use node_core::spec;
 
-/// How many containers are in which state.
+/// The number of containers in each state.
 #[derive(Default)]
 struct StateCounts {
     unknown: u32,
@@ -97,7 +97,7 @@ impl StateCounts {
     }
 }
 
-/// The phase; `ended` says that nothing of the pod runs or will run.
+/// Returns the pod's phase. `ended` says that nothing of the pod runs or will run.
 pub(crate) fn phase(
     pod: &Pod,
     init: &[ContainerStatus],

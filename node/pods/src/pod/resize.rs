@@ -23,7 +23,7 @@ use super::actions::{Action, KillReason};
 use super::decide::kill;
 use crate::observed::{Container, Observed, Resize};
 
-/// Condition: the spec's resources are not the pod's yet.
+/// The pod condition that says that the spec's resources are not allocated to the pod yet.
 pub(super) const PENDING: &str = "PodResizePending";
 /// Condition: the pod's new resources are not set for all of its containers yet.
 pub(super) const IN_PROGRESS: &str = "PodResizeInProgress";
@@ -40,7 +40,7 @@ fn effective(own: Option<&ResourceRequirements>, pod: Option<&ResourceRequiremen
     own
 }
 
-/// The amounts that the container shall have and those that it has, if they differ or its last update may have been applied.
+/// Returns a container's desired and current resources, if they differ or if its last update is unconfirmed.
 fn difference(pod: &Pod, container: &Spec, observed: &Observed) -> Option<(Amounts, Amounts)> {
     let desired = effective(container.resources.as_ref(), Some(&pod_level(pod)));
     let actuated = &observed.resize.actuated;
@@ -58,14 +58,15 @@ fn is_pod_outdated(pod: &Pod, observed: &Observed) -> bool {
     has.is_some_and(|has| amounts(has) != amounts(&pod_level(pod)))
 }
 
-/// Adds what brings the pod's cgroup to its pod-level resources: after the running containers, before any that starts.
+/// Adds the action that applies the pod-level resources to the pod's cgroup: after the actions for running containers, and before any
+/// start.
 pub(super) fn decide_pod(pod: &Pod, observed: &Observed, actions: &mut Vec<Action>) {
     if is_pod_outdated(pod, observed) && outdated(pod, observed).is_empty() {
         actions.push(Action::Resize);
     }
 }
 
-/// Sets what is allocated to the pod as a whole, and what it runs with.
+/// Sets the pod-level allocated resources and actual resources in the pod's status.
 pub(super) fn report(pod: &Pod, observed: &Observed, status: &mut PodStatus) {
     let total = |pod: &Pod, field| {
         let total = pod_total(&TypedPod::new(pod), field, Options::default()).into_iter();
@@ -103,7 +104,7 @@ fn needs_restart(container: &Spec, (desired, has): (Amounts, Amounts)) -> bool {
     policies.any(|p| p.restart_policy == "RestartContainer" && changed(&p.resource_name))
 }
 
-/// Adds what brings a running container's resources to what its pod was promised.
+/// Adds the actions that bring a running container's resources to those allocated to it.
 pub(super) fn decide(
     pod: &Pod,
     container: &Spec,
@@ -136,7 +137,7 @@ impl Outdated<'_> {
     }
 }
 
-/// All such containers, those that get less before those that get more.
+/// Returns the running containers whose resources differ from those allocated, with decreases before increases.
 fn outdated<'a>(pod: &'a Pod, observed: &'a Observed) -> Vec<Outdated<'a>> {
     let one = |container: &'a Spec| {
         let (desired, has) = difference(pod, container, observed)?;
@@ -237,7 +238,7 @@ pub(super) fn conditions(resize: &Resize, generation: Option<i64>) -> Vec<PodCon
     pending.into_iter().chain(in_progress).collect()
 }
 
-/// What an event about a resize says of the pod.
+/// The pod's resources as an Event about a resize shows them.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Summary<'a> {

@@ -13,20 +13,20 @@ use super::actions::{Action, KillReason};
 use super::decide::kill;
 use crate::observed::{Container, Observed, State};
 
-/// The pod's condition.
+/// The pod condition that reports a restart of all containers.
 pub(super) const CONDITION: &str = "AllContainersRestarting";
-/// Why a container waits.
+/// The waiting reason of a container during a restart of all containers.
 pub(super) const REASON: &str = "RestartingAllContainers";
 
 const ACTION: &str = "RestartAllContainers";
 
-/// Whether any container has such a rule.
+/// Returns whether any container has a `RestartAllContainers` rule.
 pub(super) fn has_rule(pod: &Pod) -> bool {
     let mut rules = spec::all_containers(pod).flat_map(|c| c.restart_policy_rules.iter().flatten());
     rules.any(|rule| rule.action == ACTION)
 }
 
-/// Whether the container's exit asks for a restart of all.
+/// Returns whether the container's exit triggers a restart of all containers.
 pub(super) fn is_trigger(pod: &Pod, container: &Container) -> bool {
     let rule = |own| spec::restart_rule(own, container.exit_code);
     container.state == State::Exited
@@ -47,7 +47,7 @@ pub(super) fn count(pod: &Pod, observed: &Observed) -> u32 {
     latest(pod, observed).map(after).max().unwrap_or(0)
 }
 
-/// Kills what still runs from before the restart, the last container first.
+/// Returns the actions that kill the containers still running from before the restart, the last container first.
 pub(super) fn decide(pod: &Pod, observed: &Observed) -> Vec<Action> {
     let is_left = |c: &&Container| {
         observed.is_before_restart(c) && matches!(c.state, State::Running | State::Unknown)

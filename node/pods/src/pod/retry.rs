@@ -1,4 +1,4 @@
-//! When a step that failed is tried again. Pure.
+//! Exponential backoff for retrying a step that failed. Pure.
 
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
@@ -26,7 +26,7 @@ impl Retry {
         self.last.insert((now + delay, delay)).0
     }
 
-    /// The time of the next try, unless it has come.
+    /// Returns the time of the next retry, or `None` if a retry is already allowed.
     pub(super) fn pending(&self, now: Timestamp) -> Option<Timestamp> {
         self.last.map(|(at, _)| at).filter(|at| *at > now)
     }

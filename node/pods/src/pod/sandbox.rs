@@ -11,7 +11,7 @@ use crate::interfaces::{Isolation, SandboxError};
 use crate::planted::Fault;
 
 impl Worker {
-    /// How the pod is isolated, or why it cannot be: then nothing of it may start.
+    /// Returns the pod's runtime handler and user namespace, or the error that keeps all of the pod from starting.
     pub(super) async fn isolate(
         &mut self,
         pod: &Pod,

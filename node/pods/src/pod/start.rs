@@ -45,7 +45,7 @@ fn post_start_hook(container: &Container) -> Option<&LifecycleHandler> {
 }
 
 impl Worker {
-    /// Afterwards the container runs, or its status says why it does not.
+    /// Starts a container. Afterwards it runs, or its status says why it does not.
     pub(super) async fn start(
         &mut self,
         pod: &Arc<Pod>,
@@ -80,7 +80,7 @@ impl Worker {
         }
     }
 
-    /// Returns the container's id.
+    /// Pulls the images of a container, creates it and starts it. Returns the container's id.
     async fn try_start(
         &mut self,
         pod: &Arc<Pod>,
@@ -131,7 +131,7 @@ impl Worker {
         self.create_and_start(&launch, pulled).await
     }
 
-    /// No call in here may be cancelled.
+    /// Creates and starts a container in the runtime, and returns its id. No call in here may be cancelled.
     async fn create_and_start(
         &mut self,
         launch: &Launch<'_>,
@@ -172,7 +172,7 @@ impl Worker {
         Ok(id)
     }
 
-    /// The running container whose processes this one shall see.
+    /// Returns the id of an ephemeral container's target container, whose processes it can see.
     fn target_id(&self, pod: &Pod, name: &str) -> Result<Option<String>, ConfigError> {
         let Some(target) = spec::ephemeral::target(pod, name) else {
             return Ok(None);
@@ -181,8 +181,8 @@ impl Worker {
         found.ok_or_else(|| ConfigError::TargetNotFound(target.into()))
     }
 
-    /// A container that was created and never started would keep its name from the next. One whose start was cut off, by a killed
-    /// agent, can be removed as soon as the runtime has given that start up.
+    /// Removes the containers of this name that were created but never started, since they would block the name. A container whose start
+    /// was interrupted by a killed agent can be removed once the runtime has abandoned that start.
     async fn remove_unstarted(&self, name: &str) -> Result<(), StartError> {
         for left in self
             .observed
@@ -200,7 +200,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Runs the hook, if there is one, and kills the container if it fails. False if that kill failed too.
+    /// Runs the postStart hook, if there is one, and kills the container if the hook fails. Returns false if that kill failed too.
     pub(super) async fn post_start(
         &mut self,
         pod: &Pod,

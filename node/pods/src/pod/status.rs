@@ -20,7 +20,7 @@ use crate::observed::{Container, Observed, State};
 
 /// Exit code of a container that could not be found when its pod ended, as the kubelet reports it.
 const LOST_EXIT_CODE: i32 = 137;
-/// The termination messages of all containers share so many bytes.
+/// The total number of bytes that the termination messages of all of a pod's containers may have.
 const MESSAGES_LIMIT: usize = 12 * 1024;
 
 /// Which of a pod's container lists a container is in.
@@ -31,7 +31,7 @@ enum ContainerType {
     Ephemeral,
 }
 
-/// The status; `previous` is the last one written, whose times are kept where nothing changed.
+/// Computes the pod's status. `previous` is the last status written, whose timestamps are kept where nothing changed.
 pub fn generate(
     pod: &Pod,
     observed: &Observed,
@@ -108,7 +108,8 @@ pub fn generate(
     status
 }
 
-/// Sorts containers by name, and shortens their messages. In a pod that has ended, a container that was due to start has ended too.
+/// Sorts the container statuses by name, and truncates their messages. In a pod that has ended, a container that was waiting to start is
+/// marked as terminated.
 ///
 /// Upstream: `normalizeStatus` and `TerminatePod` in `pkg/kubelet/status/status_manager.go`.
 fn normalize(status: &mut PodStatus) {
@@ -142,7 +143,7 @@ fn normalize(status: &mut PodStatus) {
     }
 }
 
-/// The status of a pod that its node does not take.
+/// Returns the status of a pod that the node's admission has rejected.
 pub(super) fn rejected(pod: &Pod, rejection: &Rejection, now: Timestamp) -> PodStatus {
     let before = pod.status.clone().unwrap_or_default();
     PodStatus {
@@ -162,7 +163,7 @@ pub(crate) fn is_own_condition(type_: &str) -> bool {
     conditions::KUBELET_CONDITIONS.contains(&type_)
 }
 
-/// The API's times have no fractions.
+/// Truncates a time to whole seconds, since the API's times have no fractions.
 fn whole_seconds(time: Timestamp) -> Timestamp {
     Timestamp::from_second(time.as_second()).unwrap_or(time)
 }

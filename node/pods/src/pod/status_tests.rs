@@ -106,7 +106,7 @@ fn check(spec: Value, observed: &Observed, expect: Expect) {
 }
 
 #[test]
-fn nothing_yet() {
+fn pod_with_nothing_observed_is_pending() {
     check(
         json!({"initContainers": [{"name": "i"}], "containers": [{"name": "a"}]}),
         &Observed::default(),
@@ -123,7 +123,7 @@ fn nothing_yet() {
 }
 
 #[test]
-fn ready_needs_its_probe() {
+fn container_with_a_readiness_probe_is_ready_only_once_it_succeeds() {
     let spec = json!({"containers": [{"name": "a", "readinessProbe": {}}, {"name": "b"}]});
     let mut seen = observed(vec![
         container("a", State::Running, 0),
@@ -186,9 +186,9 @@ fn crash_loop_keeps_the_pod_running() {
     );
 }
 
-/// The scheduler gives a failed pod's resources to others.
+/// This matters because the scheduler gives a failed pod's resources to other pods.
 #[test]
-fn a_pod_has_not_failed_while_something_of_it_runs() {
+fn pod_is_not_failed_while_one_of_its_containers_runs() {
     let spec = json!({"containers": [{"name": "a"}, {"name": "b"}]});
     let mut seen = observed(vec![
         container("a", State::Running, 0),
@@ -232,7 +232,7 @@ fn a_pod_has_not_failed_while_something_of_it_runs() {
 }
 
 #[test]
-fn a_refused_pod_stays_as_it_is() {
+fn status_of_a_rejected_pod_stays_unchanged() {
     let pod: Pod = serde_json::from_value(
         json!({"spec": {"containers": [{"name": "a"}]}, "status": {"phase": "Pending"}}),
     )
@@ -257,7 +257,7 @@ fn a_refused_pod_stays_as_it_is() {
 }
 
 #[test]
-fn completed() {
+fn pod_whose_containers_completed_has_succeeded() {
     let mut seen = observed(vec![container("a", State::Exited, 0)]);
     seen.finished = true;
     seen.sandboxes[0].ready = false;
@@ -294,9 +294,9 @@ fn failed_init_fails_the_pod() {
     );
 }
 
-/// What ends in a failure there neither fails the pod nor makes it unready.
+/// An ephemeral container that fails neither fails the pod nor makes it unready.
 #[test]
-fn ephemeral_containers_are_shown_and_do_not_count() {
+fn ephemeral_containers_are_reported_but_do_not_affect_phase_or_readiness() {
     let spec = json!({"restartPolicy": "Never", "containers": [{"name": "a"}],
         "ephemeralContainers": [{"name": "e"}, {"name": "f"}, {"name": "g"}]});
     check(
@@ -365,7 +365,7 @@ fn a_pod_is_pending_while_an_init_container_runs_again() {
 }
 
 #[test]
-fn a_restart_of_all_containers_is_no_end() {
+fn restart_of_all_containers_does_not_end_the_pod() {
     let spec = json!({"restartPolicy": "Never", "initContainers": [{"name": "i"}], "containers": [
         {"name": "a", "restartPolicyRules": [{"action": "RestartAllContainers"}]}]});
     let mut seen = observed(vec![container("i", State::Exited, 137)]);

@@ -1,5 +1,5 @@
-//! Writes one pod's status to the API: only what changed, the latest only, again until it is accepted, and again when
-//! somebody else changes it. The node lifecycle controller marks pods not ready, and a restore brings old statuses back.
+//! Writes one pod's status to the API. It sends only the changes of the latest status, retries until the write is accepted, and writes
+//! again when somebody else changes the status: the node lifecycle controller marks pods not ready, and a restore brings old statuses back.
 //!
 //! Upstream: `pkg/kubelet/status/status_manager.go`.
 
@@ -17,9 +17,9 @@ use tracing::Instrument;
 use super::conditions::{BY_KUBELET, DISRUPTION_TARGET, KUBELET_CONDITIONS};
 use crate::interfaces::Api;
 
-/// First wait after the API did not take a status.
+/// The initial backoff after a failed status write.
 const FIRST_RETRY: Duration = Duration::from_millis(500);
-/// The longest wait.
+/// The maximum backoff after a failed status write.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How long the watch may take to show a write of our own.
 const WATCH_DELAY: Duration = Duration::from_secs(1);
@@ -27,13 +27,14 @@ const WATCH_DELAY: Duration = Duration::from_secs(1);
 /// Writes a pod's status without keeping its worker waiting.
 pub struct StatusWriter {
     latest: watch::Sender<Option<Arc<PodStatus>>>,
-    /// What the API had when the writer started.
+    /// The status that the API had when the writer started.
     first: PodStatus,
     task: AbortOnDropHandle<()>,
 }
 
 impl StatusWriter {
-    /// A writer for `pod`. `object` shows what takes its status in the API: while there is nothing, the status waits.
+    /// Starts a status writer for `pod`. `object` watches the API object to which the status is written; while there is none, the write
+    /// waits.
     pub fn start(
         api: Arc<dyn Api>,
         pod: &Pod,
@@ -55,7 +56,7 @@ impl StatusWriter {
         }
     }
 
-    /// Writes the status soon, unless it is the last one.
+    /// Queues a status to be written, unless it equals the previous status.
     pub fn write(&self, status: Arc<PodStatus>) {
         self.latest.send_if_modified(|latest| {
             if latest.as_ref() == Some(&status) {
@@ -103,9 +104,9 @@ fn terminations<'a>(
 
 struct Task {
     api: Arc<dyn Api>,
-    /// Of the object that is written to. A mirror pod that is created again has another.
+    /// The uid of the object that is written to. A mirror pod that is created again has a different uid.
     uid: Option<String>,
-    /// What the API has, as far as is known.
+    /// The status that the API has, as far as is known.
     written: PodStatus,
     object: watch::Receiver<Option<Arc<Pod>>>,
     /// The resourceVersion whose status was last taken from `object`.
@@ -156,7 +157,8 @@ impl Task {
         }
     }
 
-    /// Whether the API has another final phase. A mirror pod only shows its static pod, which may run again.
+    /// Returns whether writing `status` would change a final phase that the API already has. This never holds for a mirror pod, whose
+    /// static pod may run again.
     fn reverts_phase(&self, status: &PodStatus) -> bool {
         let object = self.object.borrow();
         let Some(pod) = object.as_ref().filter(|pod| !spec::is_mirror(pod)) else {
@@ -168,7 +170,7 @@ impl Task {
         })
     }
 
-    /// Turns to the object that the API has now; true if that is another one.
+    /// Switches to the object that the API has now, and returns whether it is a different object.
     fn follow_object(&mut self) -> bool {
         let object = self.object.borrow().clone();
         let uid = object.as_ref().and_then(|pod| pod.metadata.uid.clone());
@@ -183,7 +185,7 @@ impl Task {
         true
     }
 
-    /// Returns when the API has another object, or not the status that was written. A pod that others have ended stays ended.
+    /// Returns when the API has a different object, or a status other than the written one. A pod that others have ended stays ended.
     async fn changed_by_others(&mut self) {
         while !self.follow_object() {
             if self.other_status().is_some() {
@@ -199,7 +201,8 @@ impl Task {
         }
     }
 
-    /// With the pod's resourceVersion. Each counts once: a watch that stands still must not cause a write every second.
+    /// Returns the API's status with its resourceVersion, if it differs from the written status. Each version counts only once, so that a
+    /// stalled watch does not cause a write every second.
     fn other_status(&self) -> Option<(Option<String>, PodStatus)> {
         let pod = self.object.borrow().clone()?;
         let (version, status) = (&pod.metadata.resource_version, pod.status.as_ref()?);
@@ -207,7 +210,7 @@ impl Task {
         (is_other && !spec::has_ended(&pod)).then(|| (version.clone(), status.clone()))
     }
 
-    /// An object that is gone is no error.
+    /// Sends a status patch to the API. It is not an error if the object is gone.
     async fn send(&mut self, status: Value) -> Result<(), kube::Error> {
         let object = self.object.borrow().clone();
         if let Some(pod) = object.filter(|pod| pod.metadata.uid == self.uid)
@@ -219,7 +222,7 @@ impl Task {
     }
 }
 
-/// The strategic merge patch that turns one status into the other, in what the node owns; None if there is nothing to say.
+/// Returns the strategic merge patch from one status to another, for the fields that the node owns, or `None` if nothing changed.
 pub(super) fn patch(from: &PodStatus, to: &PodStatus) -> Option<Value> {
     let object = |status: &PodStatus| match serde_json::to_value(status) {
         Ok(Value::Object(map)) => map,
@@ -305,7 +308,7 @@ fn changed_conditions(before: Option<&Value>, now: &Value) -> Vec<Value> {
     changed
 }
 
-/// Lists that are merged by address: those that went away are deleted by name.
+/// Returns the patch for a list that is merged by IP address: the current entries, and a delete directive for each address that is gone.
 fn replaced_addresses(before: Option<&Value>, now: &Value) -> Vec<Value> {
     let mut entries = list(Some(now)).to_vec();
     let gone = list(before)
@@ -324,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_changed() {
+    fn status_patch_contains_only_the_changes() {
         let old = status(
             json!({"phase": "Pending", "reason": "x", "podIPs": [{"ip": "1.1.1.1"}],
             "conditions": [{"type": "Ready", "status": "False", "reason": "r"}, {"type": "PodResizePending", "status": "True"}, {"type": "Mine", "status": "True"}]}),

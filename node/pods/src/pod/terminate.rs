@@ -16,7 +16,7 @@ use super::worker::{Next, Worker};
 use crate::observed::{Container, Sandbox};
 use crate::planted::Fault;
 
-/// Wait after something could not be cleared away.
+/// The delay before a failed step of a pod's termination is retried.
 const RETRY: SignedDuration = SignedDuration::from_secs(2);
 
 /// The message of a `FailedKillPod` event.
@@ -28,7 +28,7 @@ fn kill_message(errors: &[String]) -> String {
 }
 
 impl Worker {
-    /// Ends a deleted pod, up to its object in the API.
+    /// Terminates a deleted pod, and finally deletes its object in the API.
     pub(super) async fn terminate(&mut self, desired: &Desired) -> Next {
         let pod = &with(
             &desired.pod,
@@ -123,7 +123,7 @@ impl Worker {
         Next::Again
     }
 
-    /// Records why the node ends the pod, if that is still to do; true if this did it.
+    /// Writes the record of why the node terminates the pod, if it is not on disk yet. Resolves to true if this call wrote it.
     fn record(&self, pod: &Pod) -> impl Future<Output = bool> + Send + use<> {
         let records = (!self.is_recorded).then(|| self.deps.terminations.clone());
         let due = records.zip(self.termination.clone());
@@ -197,21 +197,21 @@ impl Worker {
         is_stopped
     }
 
-    /// The mirror of a static pod stays until the pod has ended.
+    /// Reports the pod's status unless its object is gone. A static pod is always reported, since its mirror stays until the pod has ended.
     fn report_unless_deleted(&mut self, pod: &Pod, gone: bool) {
         if !gone || spec::is_static(pod) {
             self.report(pod, self.deps.clock.now());
         }
     }
 
-    /// When a pod that does not end is to be looked at again.
+    /// Returns when to retry killing a pod that could not be stopped.
     fn kill_later(&self) -> Next {
         let now = self.deps.clock.now();
         Next::Wait(Some(self.kill_retry.pending(now).unwrap_or(now + RETRY)))
     }
 
-    /// Kills all containers, sooner if that is wanted later, and meanwhile reports exits and readiness. Says what the runtime could
-    /// not stop.
+    /// Kills all containers, following any later shortening of the grace period, and meanwhile reports exits and readiness. Returns the
+    /// errors for the containers that the runtime could not stop.
     async fn kill_all(&mut self, pod: &Pod, gone: bool) -> Vec<String> {
         let mut desired = self.desired.clone();
         let mut grace = desired.borrow_and_update().grace_period_seconds();
@@ -249,7 +249,7 @@ impl Worker {
         }
     }
 
-    /// Gives back what the pod used; or says when to try again.
+    /// Releases the resources that the pod used. If that fails, returns the time at which to retry.
     async fn clean_up(&mut self, pod: &Pod) -> Result<(), Timestamp> {
         if let Some(at) = self.clean_up_retry.pending(self.deps.clock.now()) {
             return Err(at);
@@ -276,7 +276,7 @@ impl Worker {
         }
     }
 
-    /// Removes dead containers, sandboxes and logs of a pod that nobody will ask for.
+    /// Removes the dead containers, sandboxes and logs of a pod once they are no longer needed.
     async fn remove_traces(&self, pod: &Pod) {
         // First: as long as the sandbox exists, the next run of the agent finds the pod and does the rest.
         self.deps.launcher.remove_logs(pod).await;
@@ -297,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_of_a_pod_that_does_not_end() {
+    fn failed_kill_pod_event_has_the_message_of_the_kubelet() {
         let status = tonic::Status::unknown("failed to remove \"x\"");
         let one = failure("KillPodSandbox", "u", "KillPodSandboxError", &status);
         assert_eq!(

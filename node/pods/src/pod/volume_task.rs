@@ -29,7 +29,7 @@ struct State {
     mounted: Option<Arc<Mounted>>,
 }
 
-/// Dropping it ends the task, and unmounts nothing.
+/// The task that mounts a pod's volumes and keeps them current. Dropping this ends the task, but unmounts nothing.
 pub(super) struct VolumeTask {
     /// The pod, and the number of the request.
     requests: watch::Sender<(Arc<Pod>, u64)>,
@@ -38,7 +38,7 @@ pub(super) struct VolumeTask {
 }
 
 impl VolumeTask {
-    /// `worker` is notified once all volumes are mounted.
+    /// Starts the task that mounts a pod's volumes. `worker` is notified once all volumes are mounted.
     pub(super) fn start(deps: Arc<Dependencies>, pod: Arc<Pod>, worker: Arc<Notify>) -> VolumeTask {
         let (requests, requested) = watch::channel((pod, 1));
         let (sender, state) = watch::channel(State::default());
@@ -75,7 +75,7 @@ impl VolumeTask {
         }
     }
 
-    /// Returns when the task has ended.
+    /// Stops the task, and returns when it has ended.
     pub(super) async fn stop(self) {
         self.task.abort();
         let _ = self.task.await;

@@ -1,6 +1,6 @@
 //! The pod worker: observes, decides, acts, reports the status, and waits for the next trigger.
 //!
-//! All reasons end in the same loop: a new spec, the runtime, probes, a changed ConfigMap, a timer. It must not know how pods
+//! All triggers lead into the same loop: a new spec, the runtime, probes, a changed ConfigMap, a timer. This module must not know how pods
 //! reach the node.
 //!
 //! Upstream: `pkg/kubelet/pod_workers.go`.
@@ -33,13 +33,14 @@ use crate::interfaces::{Dependencies, Isolation};
 use crate::observed::Observed;
 use crate::probes::Probes;
 
-/// Wait after the runtime did not respond.
+/// The retry delay after the runtime did not respond.
 const RUNTIME_RETRY: SignedDuration = SignedDuration::from_secs(2);
-/// Wait while the runtime is still loading its containers.
+/// The retry delay while the runtime is still loading its containers.
 const LOADING_RETRY: SignedDuration = SignedDuration::from_millis(500);
 const SANDBOX_RETRY: Retry = Retry::new(500, 10);
 const KILL_RETRY: Retry = Retry::new(2000, 10);
-/// The kubelet waits up to two minutes; a StatefulSet's next pod waits for this.
+/// The backoff for a failed cleanup of a pod. It is shorter than the kubelet's two minutes, because a StatefulSet's next pod waits for the
+/// cleanup.
 const CLEAN_UP_RETRY: Retry = Retry::new(2000, 32);
 
 /// A wait was abandoned, because the pod has to stop.
@@ -52,7 +53,7 @@ pub(super) enum Next {
     Done,
 }
 
-/// One pod's worker and all that it remembers.
+/// One pod's worker and its state.
 pub struct Worker {
     pub(super) deps: Arc<Dependencies>,
     pub(super) desired: watch::Receiver<Desired>,
@@ -65,28 +66,28 @@ pub struct Worker {
     pub(super) last_status: Arc<PodStatus>,
     /// The pod as it was last synced, with the resources allocated to it.
     last_pod: Arc<Pod>,
-    /// Whether `last_status` began as the API's, and not as a checkpoint's.
+    /// Whether `last_status` is based on the status from the API, and not on a checkpoint.
     pub(super) is_confirmed: bool,
     /// Whether the checkpoint has the spec and `last_status`.
     is_saved: bool,
     /// Why the node ends the pod.
     pub(super) termination: Option<Termination>,
-    /// Whether that is on disk. A static pod needs no record: it starts again with the agent.
+    /// Whether the termination is recorded on disk. A static pod needs no record, since it starts again with the agent.
     pub(super) is_recorded: bool,
     pub(super) pulls: PullBackoff,
     pub(super) volumes: Option<VolumeTask>,
     /// Whether something has changed that a volume may show.
     pub(super) volumes_are_stale: bool,
-    /// How the pod is kept apart from its node, once that is known.
+    /// The pod's runtime handler and user namespace, once they are known.
     pub(super) isolation: Option<Isolation>,
-    /// Starts that must wait for another reason than a crash, by container.
+    /// The earliest next start of each container that must wait for a reason other than a crash.
     pub(super) not_before: BTreeMap<String, Timestamp>,
     pub(super) sandbox_retry: Retry,
     pub(super) kill_retry: Retry,
     pub(super) clean_up_retry: Retry,
     /// When resources that could not be set may be tried again.
     pub(super) resize_at: Option<Timestamp>,
-    /// Crash holds already reported, by container.
+    /// The crash loop backoffs that have already been reported, by container.
     reported_backoffs: BTreeMap<String, Timestamp>,
 }
 
@@ -134,14 +135,14 @@ impl Worker {
         }
     }
 
-    /// The node does not take the pod: it has failed before it began.
+    /// Marks the pod as Failed before it starts, because the node's admission has rejected it.
     pub(crate) fn reject(&mut self, rejection: &Rejection) {
         let pod = self.desired.borrow().pod.clone();
         let status = status::rejected(&pod, rejection, self.deps.clock.now());
         self.publish(status);
     }
 
-    /// Works until nothing of the pod is left.
+    /// Runs the worker until nothing of the pod is left.
     pub(crate) async fn run(&mut self) {
         loop {
             // Boxed: a pod at rest does not keep the memory of a round.
@@ -167,7 +168,7 @@ impl Worker {
         }
     }
 
-    /// An object has changed, whose absence may have been the cause of a failure; or the clock has jumped.
+    /// Resets the retry delays. Called when an object has changed, whose absence may have caused a failure, or when the clock has jumped.
     fn retry_now(&mut self) {
         (self.volumes_are_stale, self.resize_at) = (true, None);
         self.not_before.clear();
@@ -219,7 +220,8 @@ impl Worker {
         next
     }
 
-    /// Takes in the API's status when the API is first heard, and the node's decision to end the pod.
+    /// Applies the desired state to the worker: the API's status when the pod is first confirmed, and the node's decision to terminate the
+    /// pod.
     fn follow(&mut self, desired: &Desired) {
         if desired.confirmed && !self.is_confirmed {
             self.is_confirmed = true;
@@ -242,7 +244,7 @@ impl Worker {
         }
     }
 
-    /// Decides that the pod ends as Failed, unless it has another end already.
+    /// Decides that the pod ends as Failed, unless its end is already decided.
     pub(super) fn fail(&mut self, termination: &Termination) {
         if self.termination.is_some()
             || spec::is_pod_phase_terminal(self.last_status.phase.as_deref())
@@ -414,7 +416,7 @@ impl Worker {
         self.pod_ips(pod).first().cloned().unwrap_or_default()
     }
 
-    /// Another image or more memory may be the fix, so such a container is tried at once.
+    /// Resets the backoff of containers whose image or resources have changed, since that may fix them.
     fn reset_backoff_of_changed(&mut self, pod: &Arc<Pod>) {
         let last = std::mem::replace(&mut self.last_pod, pod.clone());
         for (old, new) in spec::all_containers(&last).zip(spec::all_containers(pod)) {
@@ -442,7 +444,7 @@ impl Worker {
         self.volumes.as_ref()?.mounted()
     }
 
-    /// When the agent itself ends the pod for good, with reason and message; the earliest of all reasons.
+    /// Returns the earliest time at which the agent itself must terminate the pod, with the reason and message.
     fn end_of(&self, pod: &Pod, now: Timestamp) -> Option<(Timestamp, &'static str, &'static str)> {
         let deadline = deadline(pod, &self.last_status).map(|at| {
             let message = "Pod was active on the node longer than the specified deadline";
@@ -459,7 +461,7 @@ impl Worker {
         deadline.into_iter().chain(fence).min_by_key(|(at, ..)| *at)
     }
 
-    /// Takes the steps, and says when to look again.
+    /// Performs the actions, and returns when the worker should run next.
     async fn act(
         &mut self,
         pod: &Arc<Pod>,
@@ -484,7 +486,7 @@ impl Worker {
         )
     }
 
-    /// Removes the steps whose time has not come, and says when it comes.
+    /// Returns the actions that are due now, and the time at which the next deferred action is due.
     fn defer_until_due(
         &mut self,
         pod: &Pod,
@@ -526,7 +528,7 @@ impl Worker {
         (steps, wake_at)
     }
 
-    /// A container that runs waits for nothing.
+    /// Clears the waiting reasons of the containers that are running.
     fn forget_waiting(&mut self) {
         let running: Vec<String> = self.observed.running().map(|c| c.name.clone()).collect();
         self.observed
@@ -535,7 +537,7 @@ impl Worker {
     }
 }
 
-/// When the pod has been active for as long as it may.
+/// Returns the time at which the pod exceeds its `activeDeadlineSeconds`.
 fn deadline(pod: &Pod, status: &PodStatus) -> Option<Timestamp> {
     let seconds = pod.spec.as_ref()?.active_deadline_seconds?;
     let start = status.start_time.as_ref()?;

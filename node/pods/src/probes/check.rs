@@ -15,23 +15,23 @@ use crate::planted::Fault;
 use crate::probes::http_get;
 use crate::probes::http_get::Target;
 
-/// How probes name themselves to the container.
+/// The `User-Agent` of the requests of probes.
 pub(super) const USER_AGENT: &str = "kube-probe/1.36";
 /// The longest output that an event shows, in bytes.
 const OUTPUT_LIMIT: usize = 10 * 1024;
 
-/// What a check says.
+/// The result of one probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Outcome {
     Success,
-    /// Good enough, but the container's owner should know.
+    /// The probe succeeded, with a warning for the container's owner.
     Warning(String),
     Failure(String),
     /// The check itself could not be made.
     Unknown(String),
 }
 
-/// Makes the check that the probe asks for.
+/// Executes a probe once against a container.
 pub(super) async fn check(
     runtime: &dyn Runtime,
     probe: &Probe,

@@ -1,4 +1,4 @@
-//! Probe counters and durations for `/metrics/probes`. A container's counts go with its probes.
+//! Probe counters and durations for `/metrics/probes`. A container's counts are removed when its probes end.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::Pod;
 use node_core::spec;
 use parking_lot::Mutex;
 
-/// Upper bounds of the classes of [`Durations`], in seconds: those that Prometheus' client libraries have.
+/// The upper bounds of the buckets of [`Durations`], in seconds: the defaults of Prometheus' client libraries.
 pub const BUCKETS: [f64; 11] = [
     0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 ];
@@ -15,7 +15,7 @@ pub const BUCKETS: [f64; 11] = [
 /// How long probes took.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Durations {
-    /// How many took no longer than each bound.
+    /// The cumulative bucket counts: how many probes took no longer than each bound.
     pub within: [u64; BUCKETS.len()],
     pub count: u64,
     pub sum: Duration,
@@ -31,7 +31,7 @@ impl Durations {
         self.sum += took;
     }
 
-    /// Both together.
+    /// Adds the durations of `other` to this histogram.
     pub fn merge(&mut self, other: &Durations) {
         let classes = self.within.iter_mut().zip(other.within);
         classes.for_each(|(own, more)| *own += more);
@@ -58,8 +58,8 @@ pub struct ProbeCounts {
 /// Pod's uid, container, probe.
 type Key = (String, String, &'static str);
 
-/// Of the whole process, as a process has one page of metrics. The second part is how many probes count here: a container and its
-/// successor may both, for a moment.
+/// The probe counts of the whole process, which has one page of metrics. Each entry has the number of probes that use it, since a container
+/// and its replacement may both do so for a moment.
 static COUNTS: Mutex<BTreeMap<Key, (ProbeCounts, usize)>> = Mutex::new(BTreeMap::new());
 
 /// All counts, in order.
@@ -90,7 +90,7 @@ impl Counter {
         Counter(key)
     }
 
-    /// None is a probe that could not be made.
+    /// Records one probe result. An `outcome` of `None` is a probe that could not be executed.
     pub(super) fn count(&self, outcome: Option<bool>, took: Duration) {
         if let Some((counts, _)) = COUNTS.lock().get_mut(&self.0) {
             counts.times.add(took);

@@ -22,10 +22,10 @@ const BODY_LIMIT: usize = 10 * 1024;
 /// The most GETs that one probe makes when it is redirected, as Go's client.
 const MAX_GETS: usize = 10;
 
-/// What a path may contain in a pod's spec, and not in a request.
+/// The characters that a path in a pod's spec may contain, but that must be percent-encoded in a request.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
 
-/// A GET that got no response. It reads as Go's `url.Error`, which users search for in Events.
+/// The error of a GET that got no response. Its message is that of Go's `url.Error`, which users search for in Events.
 #[derive(Debug, thiserror::Error)]
 #[error("Get \"{url}\": {source}")]
 pub struct GetError {
@@ -79,7 +79,7 @@ pub struct Response {
     location: Option<String>,
 }
 
-/// Where a GET goes.
+/// The destination of an HTTP GET.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
     https: bool,
@@ -140,7 +140,7 @@ impl Target {
         format!("{scheme}://{}{}", self.authority(), self.path)
     }
 
-    /// The same without TLS, and without the credentials that TLS was to protect.
+    /// Returns this target without TLS, and without the credentials that TLS was meant to protect.
     pub(crate) fn without_tls(&self) -> Target {
         let mut plain = Target {
             https: false,
@@ -295,7 +295,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_request_looks_like_the_kubelets_and_plain_http_is_recognized() {
+    async fn request_matches_that_of_the_kubelet_and_a_plain_http_server_is_detected() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
             .await
             .expect("a port");

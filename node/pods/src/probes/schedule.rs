@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_phase_follows_from_the_start_of_the_container() {
+    fn probe_times_are_aligned_to_the_start_of_the_container() {
         // Age, delay, and the time until the next probe, in seconds. The period is 10 s.
         for (age, delay, expected) in [
             (0, 0, 0),

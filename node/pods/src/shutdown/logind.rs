@@ -1,6 +1,7 @@
-//! Holds logind's delay inhibitor lock, hears of a shutdown, and releases the lock when the pods have stopped.
+//! Holds logind's delay inhibitor lock, watches for a shutdown, and releases the lock when the pods have stopped.
 //!
-//! A signal is only a reason to ask logind: any user may send one. Without D-Bus or logind the stop of the service does the work.
+//! A D-Bus signal only triggers a query to logind, since any user may send one. Without D-Bus or logind, the pods are stopped when the
+//! agent's service is stopped.
 //!
 //! Upstream: `pkg/kubelet/nodeshutdown/systemd/inhibit_linux.go`.
 
@@ -23,10 +24,11 @@ const PREPARE_FOR_SHUTDOWN: &str = "type='signal',sender='org.freedesktop.login1
     interface='org.freedesktop.login1.Manager',member='PrepareForShutdown'";
 const NEW_OWNER: &str = "type='signal',sender='org.freedesktop.DBus',\
     member='NameOwnerChanged',arg0='org.freedesktop.login1',arg1=''";
-/// Sorted after Ubuntu's `unattended-upgrades-logind-maxdelay.conf`. Below `/run`, so that nothing is left to uninstall.
+/// The logind drop-in that raises the inhibitor delay. It sorts after Ubuntu's `unattended-upgrades-logind-maxdelay.conf`, and is below
+/// `/run` so that nothing is left to uninstall.
 const DROP_IN: &str = "/run/systemd/logind.conf.d/zz-xebec.conf";
 const CALL_TIMEOUT: Duration = Duration::from_secs(25);
-/// The first and the longest wait before the next connection.
+/// The initial backoff before reconnecting to D-Bus; `LAST_RETRY` is the maximum.
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LAST_RETRY: Duration = Duration::from_secs(60);
 
@@ -38,7 +40,7 @@ enum Error {
     DropIn(#[from] io::Error),
 }
 
-/// Never returns. `delay` is how long logind must wait for the lock.
+/// Holds logind's inhibitor lock and reacts to shutdowns. `delay` is how long logind must wait for the lock. Never returns.
 pub(super) async fn run(shutdown: Shutdown, delay: Duration) {
     let mut inhibitor = Inhibitor {
         shutdown,
@@ -66,13 +68,13 @@ struct Inhibitor<'a> {
     shutdown: Shutdown,
     delay: Duration,
     drop_in: &'a Path,
-    /// logind keeps it through restarts, its own and those of D-Bus.
+    /// The inhibitor lock. logind keeps it through its own restarts and those of D-Bus.
     lock: Option<OwnedFd>,
     backoff: Backoff,
 }
 
 impl Inhibitor<'_> {
-    /// Returns when the connection ends.
+    /// Follows logind's shutdown state until the D-Bus connection ends.
     async fn follow(&mut self, bus: &Connection) -> zbus::Result<()> {
         let prepares = MessageStream::for_match_rule(PREPARE_FOR_SHUTDOWN, bus, None).await?;
         let restarts = MessageStream::for_match_rule(NEW_OWNER, bus, None).await?;
@@ -104,7 +106,8 @@ impl Inhibitor<'_> {
         }
     }
 
-    /// By default logind waits five seconds. If it waits too short, the stop of the service waits for the rest.
+    /// Raises logind's maximum inhibitor delay, which is five seconds by default. If it stays too short, the stop of the service waits for
+    /// the remaining time.
     async fn allow_delay(&self, bus: &Connection) -> Result<(), Error> {
         let allowed = property(bus, "InhibitDelayMaxUSec").await?;
         let allowed = u64::try_from(allowed)?;

@@ -1,4 +1,4 @@
-//! The inhibitor against a logind that the test plays, over a real D-Bus connection.
+//! Tests of the inhibitor against a fake logind, over a real D-Bus connection.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +10,8 @@ use zbus::{Guid, Variant};
 
 use super::*;
 
-/// Sends the other end of each lock, which ends when the lock is released.
+/// Serves a fake logind. For each inhibitor lock it sends the other end of the lock's socket to `locks`, which reaches end of file when the
+/// lock is released.
 async fn serve(
     bus: Connection,
     mut calls: MessageStream,

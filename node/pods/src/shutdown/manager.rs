@@ -30,7 +30,7 @@ const API_TIMEOUT: Duration = Duration::from_secs(3);
 /// The grace period of containers whose pod the agent does not know.
 const ORPHAN_GRACE_SECONDS: i64 = 5;
 
-/// Starts what waits for a shutdown, unless graceful shutdown is turned off.
+/// Starts the tasks that wait for a shutdown, unless graceful shutdown is turned off.
 pub fn start(tasks: &Tasks, config: &AgentConfig, pods: &Arc<Pods>) {
     let Some(plan) = Plan::of(&config.kubelet) else {
         return;
@@ -63,7 +63,7 @@ pub(crate) struct Manager {
     pub plan: Plan,
 }
 
-/// Nobody waits for a manager that has ended.
+/// A guard that clears the pending shutdown when it is dropped, so that nobody waits for a manager that has ended.
 struct Running<'a>(&'a Shutdown);
 
 impl Drop for Running<'_> {
@@ -149,7 +149,7 @@ impl Manager {
         let _ = self.pods.node().wait_for(is_tainted).await;
     }
 
-    /// Leaves the pod Failed. Resolves when its volumes are unpublished.
+    /// Terminates a pod and marks it Failed. Resolves when its volumes are unpublished.
     fn terminate(&self, uid: &str, period: Duration) -> BoxFuture<'static, ()> {
         let termination = Termination {
             grace_period: Some(period),
@@ -163,7 +163,7 @@ impl Manager {
         killed.then(|()| reclaimed).boxed()
     }
 
-    /// Also for the volumes: their CSI drivers are in a later group.
+    /// Waits for a group of pods to stop, and also for their volumes to be unstaged, since their CSI drivers are stopped in a later group.
     async fn wait_for(&self, stops: Vec<BoxFuture<'static, ()>>, period: Duration) {
         let pods = stops.len();
         tracing::info!(pods, grace_period = ?period, "stopping a group of pods");
@@ -177,7 +177,8 @@ impl Manager {
         }
     }
 
-    /// systemd would wait 90 s for any container that is left and ignores SIGTERM. Pods in `stopped` have had their time.
+    /// Stops the remaining containers, since systemd would wait 90 s for any that ignores SIGTERM. Pods in `stopped` have already had their
+    /// grace period.
     async fn stop_remaining(&self, stopped: &HashSet<String>) {
         let cri = &self.pods.deps.runtime;
         let mut sandboxes = cri.list_sandboxes(&[]).await.unwrap_or_default();

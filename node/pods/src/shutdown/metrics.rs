@@ -8,7 +8,7 @@ use std::time::UNIX_EPOCH;
 use component_metrics::Component::Kubelet;
 use component_metrics::GaugeVec;
 
-/// Both times, as a JSON array.
+/// The file that stores the start and end time of the last graceful shutdown, as a JSON array.
 const FILE: &str = "graceful-shutdown.json";
 
 static START: GaugeVec<0> = Kubelet.gauge(
@@ -44,7 +44,7 @@ fn show([start, end]: [f64; 2]) {
     END.with([]).set(end);
 }
 
-/// Without a sync, which would take time from the pods. A torn file reads as no shutdown.
+/// Saves the start and end time of a shutdown, without a sync, which would take time from the pods. A torn file reads as no shutdown.
 fn save(data_dir: &Path, times: [f64; 2]) {
     show(times);
     if let Err(error) = std::fs::write(data_dir.join(FILE), format!("{times:?}")) {

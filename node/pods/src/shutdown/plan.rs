@@ -10,17 +10,17 @@ use node_core::spec;
 
 /// The lowest priority of `system-cluster-critical` and `system-node-critical`.
 const CRITICAL_PRIORITY: i32 = 2_000_000_000;
-/// What a group gets beyond its grace period, to kill what is left and to unmount.
+/// The time that a group of pods gets beyond its grace period, to kill what is left and to unmount.
 pub(super) const UNMOUNT_TIME: Duration = Duration::from_secs(10);
-/// For the steps before the first group and after the last.
+/// The time allowed for the shutdown's steps before the first group of pods and after the last.
 const OTHER_STEPS: Duration = Duration::from_secs(15);
 
-/// The groups of pods, lowest priority first; at least one.
+/// The shutdown plan: at least one group of pods, lowest priority first.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan(Vec<PriorityGracePeriod>);
 
 impl Plan {
-    /// None if graceful shutdown is turned off.
+    /// Returns the shutdown plan for this configuration, or `None` if graceful shutdown is turned off.
     pub(crate) fn of(config: &KubeletConfig) -> Option<Plan> {
         let mut groups = config.shutdown_grace_period_by_pod_priority.clone();
         let total = config.shutdown_grace_period;
@@ -44,7 +44,7 @@ impl Plan {
         groups.fold(OTHER_STEPS, Duration::saturating_add)
     }
 
-    /// The index of the last group whose priority the pod reaches, or of the first.
+    /// Returns the index of a pod's shutdown group: the last group whose priority the pod reaches, or else the first.
     pub(super) fn group(&self, pod: &Pod) -> usize {
         let priority = pod.spec.as_ref().and_then(|spec| spec.priority);
         let priority = priority.unwrap_or_default();
@@ -53,8 +53,8 @@ impl Plan {
     }
 }
 
-/// Whether the pod starts again after the boot. It fails only where a controller can replace it on another node, or where its
-/// containers must not run twice.
+/// Returns whether the pod starts again on this node after the boot. It is marked Failed only if a controller can replace it on another
+/// node, or if its containers must not run twice.
 pub(super) fn stays(pod: &Pod, keeps_replicas: bool) -> bool {
     let mut owners = pod.metadata.owner_references.iter().flatten();
     let controller = owners.find(|owner| owner.controller == Some(true));
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn critical_pods_get_the_end_of_the_grace_period() {
+    fn critical_pods_get_the_last_part_of_the_shutdown_grace_period() {
         let plan = plan(90, 30, &[]).expect("a plan");
         let priorities = [-5, 0, CRITICAL_PRIORITY - 1, CRITICAL_PRIORITY, i32::MAX];
         let seconds = priorities.map(|priority| seconds_for(&plan, priority));
@@ -103,14 +103,14 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_priorities_replaces_the_two_periods() {
+    fn grace_periods_by_priority_replace_the_two_shutdown_periods() {
         let plan = plan(90, 30, &[(1000, 3), (10, 1), (100, 2)]).expect("a plan");
         let seconds = [0, 10, 99, 100, 1000, 5000].map(|priority| seconds_for(&plan, priority));
         assert_eq!(seconds, [1, 1, 1, 2, 3, 3]);
     }
 
     #[test]
-    fn zero_turns_it_off() {
+    fn zero_grace_period_disables_graceful_shutdown() {
         assert!(plan(0, 30, &[]).is_none());
     }
 

@@ -50,7 +50,7 @@ impl State {
     }
 }
 
-/// A strategic merge patch, as far as the invariants read the result.
+/// Applies a strategic merge patch to a status, only as far as the invariants read the result.
 fn merge(status: &mut PodStatus, mut patch: Value) {
     let changed: Option<Vec<PodCondition>> =
         serde_json::from_value(patch["conditions"].take()).expect("conditions");

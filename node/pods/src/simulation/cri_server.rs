@@ -30,7 +30,7 @@ use crate::host::containerd_events::exit_event;
 use crate::interfaces::Runtime;
 
 const BUFFER_BYTES: usize = 64 << 10;
-/// Each message follows a flag and its length.
+/// The length of the prefix of each gRPC message: a flag and the message's length.
 const PREFIX_BYTES: usize = 5;
 
 type Reply = Response<StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>>;

@@ -1,4 +1,4 @@
-//! What must hold at each step of the agent, and what must hold once the faults have ended.
+//! The invariants that must hold at each step of the agent, and those that must hold once the faults have ended.
 
 use std::time::Duration;
 
@@ -20,11 +20,11 @@ pub(super) const PROBES_KEEP_PHASE: &str = "probes keep their phase through a re
 pub(super) const SUCCESSOR_WAITS: &str = "no pod runs beside a deleted one of its name or claim";
 pub(super) const PRE_STOP_ONCE: &str = "one run of the agent starts a preStop hook once";
 
-/// The default period of probes, and how late one may be sent, in milliseconds.
+/// The default period of probes, in milliseconds. A probe may be sent `PROBE_TOLERANCE_MILLIS` late.
 const PROBE_PERIOD_MILLIS: i64 = 10_000;
 const PROBE_TOLERANCE_MILLIS: i64 = 10;
 
-/// The calls, readings of the clock included, that may follow an event, and that each further second may add.
+/// The number of calls, including readings of the clock, that may follow an event. Each further second allows as many again.
 const CALL_BURST: u64 = 2000;
 const CALLS_PER_SECOND: u64 = 40;
 
@@ -128,7 +128,8 @@ impl State {
         self.require_all(id, rules);
     }
 
-    /// Only the first probe of each run of the agent counts: later ones may follow a slow one, or repeat one that failed.
+    /// Checks that a liveness probe is aligned to its container's start. Only the first probe of each run of the agent is checked, since
+    /// later ones may follow a slow probe or repeat a failed one.
     pub(super) fn check_liveness_probe(&mut self, id: &str) {
         let (run, now) = (self.run, self.nanoseconds());
         let process = self.process(id);
@@ -180,7 +181,7 @@ impl State {
         self.check_sigkill(id, grace_seconds);
     }
 
-    /// The container gets SIGKILL in so many seconds.
+    /// Checks the invariants for a container that will get SIGKILL in `seconds`.
     pub(super) fn check_sigkill(&mut self, id: &str, seconds: i64) {
         let process = &self.processes[id];
         let subject = &self.pods[&process.uid];
@@ -203,7 +204,7 @@ impl State {
         self.require_all(id, rules);
     }
 
-    /// Whether the container may stay as it has exited. As with the kubelet, after a failed hook the exit code decides.
+    /// Returns whether an exited container needs no restart. As with the kubelet, after a failed hook the exit code decides.
     fn is_done(&self, uid: &str, container: &Container) -> bool {
         let runs = self.runs(uid, &container.name);
         runs.last().is_some_and(|p| {
@@ -285,7 +286,7 @@ impl State {
             .filter(|p| p.is_running && !p.is_faulty)
     }
 
-    /// A pod that this run of the agent has set up, and that lacks a container.
+    /// Returns a pod that this run of the agent has set up and whose container was not restarted, if there is one.
     pub(super) fn not_restarted(&self) -> Option<String> {
         let mut pods = self
             .pods
@@ -297,7 +298,7 @@ impl State {
         Some(uid.clone())
     }
 
-    /// A pod whose containers, resources or status are not as they should be.
+    /// Returns a pod whose containers, resources or status have not converged, if there is one.
     pub(super) fn not_converged(&self) -> Option<String> {
         self.pods
             .keys()
@@ -334,7 +335,7 @@ impl State {
             && ordinary.all(|c| runs_as_specified(c) || self.is_done(uid, c))
     }
 
-    /// Something in the API, the runtime or the kernel.
+    /// Returns something that was left over in the API, the runtime or the kernel, if there is anything.
     pub(super) fn leftover(&self) -> Option<String> {
         let objects = self
             .pods

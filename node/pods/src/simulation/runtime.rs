@@ -25,7 +25,8 @@ fn precondition(holds: bool) -> Result<(), Status> {
         .ok_or_else(|| Status::failed_precondition("the name is taken, or the state is wrong"))
 }
 
-/// Dropped when a call is cancelled. What a killed agent leaves is for the sweep of shims, which is not simulated.
+/// A guard that records a leaked shim when a call is cancelled. Shims that a killed agent leaves are removed by the sweep of shims, which
+/// is not simulated.
 struct Shim<'a>(&'a World, &'a str, u32);
 
 impl Drop for Shim<'_> {

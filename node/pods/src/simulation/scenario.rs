@@ -16,7 +16,7 @@ use super::invariants::{CONVERGES, NOTHING_LEFT, RESTARTS_OFFLINE};
 use super::world::{Faults, State, Subject, World};
 use crate::interfaces::Volumes;
 
-/// Longer than the longest backoff of an init container, a sidecar and a container together.
+/// The time that the node gets to settle. It is longer than the longest backoffs of an init container, a sidecar and a container together.
 const SETTLE_SECONDS: u32 = 1000;
 
 #[derive(Debug, Clone, Copy)]
@@ -43,7 +43,7 @@ enum Event {
     PowerLoss,
 }
 
-/// With their weights.
+/// The events of a scenario, each with its weight in the random choice.
 const EVENTS: [(Event, usize); 19] = [
     (Event::Create, 1),
     (Event::Crash, 4),
@@ -104,7 +104,7 @@ pub(super) async fn run(world: &World) {
     settle(world, NOTHING_LEFT, leftover).await;
 }
 
-/// Short pauses put the next event into the middle of what the last one has caused.
+/// Sleeps for a random time. Short pauses make the next event happen while the previous one is still being handled.
 async fn pause(world: &World) {
     let longest = world.state().choose(&[200, 3000, 15_000]);
     let millis = world.state().pick(1..longest);
@@ -178,7 +178,7 @@ fn memory(bytes: u64) -> Value {
 }
 
 impl State {
-    /// Returns the number of events.
+    /// Chooses the scenario's initial random settings, and returns the number of events.
     fn begin(&mut self) -> u64 {
         self.faults = Faults {
             slow: self.choose(&[0, 2, 10]),
@@ -193,7 +193,7 @@ impl State {
         self.pick(2..10)
     }
 
-    /// Returns the pod that the event is about.
+    /// Chooses a random pod for an event, logs the event, and returns the pod's uid.
     fn announce(&mut self, event: Event) -> String {
         let uid = self.choose(&Vec::from_iter(self.pods.keys().cloned()));
         self.log(format_args!("** {event:?} {uid}"));

@@ -22,7 +22,7 @@ use crate::interfaces::{Clock, Trigger};
 
 const EPOCH: Timestamp = Timestamp::constant(1_800_000_000, 0);
 
-/// A container, and all that has happened to it.
+/// A simulated container and its history.
 #[derive(Default, Clone)]
 pub(super) struct Process {
     pub status: cri::ContainerStatus,
@@ -33,17 +33,17 @@ pub(super) struct Process {
     pub memory: i64,
     pub is_running: bool,
     pub is_removed: bool,
-    /// Its probes fail, or its state is unknown: the agent may kill it.
+    /// Whether the container's probes fail or its state is unknown, so that the agent may kill it.
     pub is_faulty: bool,
     pub has_failed_hook: bool,
     pub had_post_start: bool,
-    /// The run of the agent that has last begun its preStop hook.
+    /// The run of the agent that last started the container's preStop hook.
     pub pre_stop_by: Option<u32>,
-    /// The run of the agent that has last sent its liveness probe.
+    /// The run of the agent that last sent the container's liveness probe.
     pub probed_by: Option<u32>,
-    /// When the agent first tried its preStop hook or its stop.
+    /// When the agent first tried to run the container's preStop hook or to stop it.
     pub kill_began: Option<Instant>,
-    /// It has exited with 0 by itself.
+    /// Whether the container has exited with 0 by itself.
     pub has_completed: bool,
 }
 
@@ -54,20 +54,20 @@ pub(super) struct Subject {
     pub is_gone: bool,
     /// The shortest grace period that anybody has asked for, in seconds.
     pub grace: i64,
-    /// It was deleted, evicted or shut down, or has a deadline.
+    /// Whether the pod may end: it was deleted, evicted or shut down, or has a deadline.
     pub may_end: bool,
     pub must_end: bool,
-    /// Its spec has changed, its sandbox has died, or the machine shuts down.
+    /// Whether the pod's containers may restart: its spec has changed, its sandbox has died, or the machine shuts down.
     pub may_restart: bool,
-    /// The run of the agent that has last mounted its volumes.
+    /// The run of the agent that last mounted the pod's volumes.
     pub mounted_by: Option<u32>,
-    /// The pod whose name or claim it has taken after a forced deletion.
+    /// The pod whose name or claim this pod has taken after a forced deletion.
     pub replaces: Option<String>,
 }
 
 #[derive(Default)]
 pub(super) struct Faults {
-    /// Percentages of calls.
+    /// The percentage of calls that are slow.
     pub slow: u64,
     pub failing: u64,
     pub no_masters: bool,
@@ -88,7 +88,7 @@ pub(super) struct State {
     pub pods: BTreeMap<String, Subject>,
     pub sandboxes: BTreeMap<String, cri::PodSandbox>,
     pub processes: BTreeMap<String, Process>,
-    /// What exists on the machine, by the pod's uid and kind.
+    /// The resources that pods hold on the machine, each as the pod's uid and the kind of resource.
     pub held: BTreeSet<(String, &'static str)>,
     pub exited: Arc<Notify>,
     pub runtime_events: Option<UnboundedSender<Vec<Trigger>>>,
@@ -163,7 +163,7 @@ impl State {
         }
     }
 
-    /// Some events are lost.
+    /// Sends a runtime event for the container or sandbox `id`. Some events are lost on purpose.
     pub fn send_event(&mut self, id: &str) {
         if !self.chance(self.faults.failing)
             && let Some(events) = &self.runtime_events
@@ -211,7 +211,7 @@ impl World {
         self.state.lock()
     }
 
-    /// One way of a call: it takes time, and may fail.
+    /// Simulates one direction of a call, which takes time and may fail.
     pub async fn transit(&self) -> Result<(), Status> {
         let (millis, fails) = {
             let state = &mut *self.state();

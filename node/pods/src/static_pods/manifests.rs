@@ -13,12 +13,12 @@ use k8s_openapi::api::core::v1::{Pod, Toleration};
 use node_core::config::ReadStaticPod;
 use node_core::spec;
 
-/// On a static pod, and not on its mirror: its file, so that the next run of the agent knows it too.
+/// The annotation that holds a static pod's manifest path, so that the next run of the agent knows it too. The mirror pod does not have it.
 pub(super) const FILE: &str = "xebec.io/config.file";
 const CONFIG_HASH: &str = "kubernetes.io/config.hash";
-/// The largest file, as the kubelet's.
+/// The maximum size of a manifest file, the same as the kubelet's.
 const MAX_BYTES: u64 = 10 << 20;
-/// What editors, `patch` and package managers leave beside a file.
+/// The name endings of the temporary and backup files that editors, `patch` and package managers leave beside a manifest.
 const LEFTOVERS: [&str; 12] = [
     "~",
     "#",
@@ -39,16 +39,16 @@ const SYSTEM_CLASSES: [(&str, i32); 2] = [
     ("system-node-critical", spec::SYSTEM_PRIORITY + 1000),
 ];
 
-/// Inode, length and the time of the last change.
+/// A file's inode, length and time of last change, by which changes are detected.
 type Stamp = (u64, u64, i64, i64);
 
 #[derive(Default)]
 struct Manifest {
     stamp: Option<Stamp>,
-    /// Of the last content that was valid.
+    /// The pod from the file's last valid content.
     pod: Option<Arc<Pod>>,
     error: Option<String>,
-    /// Whether its pod was wanted after the last scan.
+    /// Whether this manifest's pod was chosen to run in the last scan.
     is_in_use: bool,
 }
 
@@ -59,7 +59,7 @@ pub(super) struct Manifests {
 }
 
 impl Manifests {
-    /// `saved` are the static pods of an earlier run.
+    /// Creates the set of manifests, starting from `saved`, the static pods of an earlier run.
     pub(super) fn new(read: ReadStaticPod, node_name: &str, saved: &[Pod]) -> Manifests {
         let known = |pod: &Pod| {
             let manifest = Manifest {
@@ -76,7 +76,7 @@ impl Manifests {
         }
     }
 
-    /// Reads the files that have changed. Returns the pods that shall run, and what is wrong.
+    /// Reads the manifest files that have changed. Returns the pods that should run, and the problems found.
     pub(super) fn scan(&mut self, path: &Path) -> (Vec<Arc<Pod>>, Vec<String>) {
         let mut problems = Vec::new();
         match list(path) {
@@ -130,7 +130,7 @@ impl Manifests {
     }
 }
 
-/// The manifests in a folder, or the one that `path` is. A path that does not exist has none.
+/// Returns the manifest files in the folder `path`, or `path` itself if it is a file. A path that does not exist has none.
 fn list(path: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match std::fs::read_dir(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -149,7 +149,7 @@ fn list(path: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Adds what every static pod has.
+/// Fills in the fields that every static pod has.
 fn complete(mut pod: Pod, file: &Path) -> Pod {
     let hash = spec::uid(&pod).to_owned();
     let annotations = pod.metadata.annotations.get_or_insert_default();
@@ -181,7 +181,7 @@ mod tests {
 
     use super::*;
 
-    /// A file is `NAME UID`.
+    /// Reads a test manifest, whose content is `NAME UID`.
     fn read(path: &Path, _: &str) -> Result<Pod, Box<dyn Error + Send + Sync>> {
         let text = std::fs::read_to_string(path)?;
         let (name, uid) = text.split_once(' ').ok_or("no pod")?;
@@ -197,7 +197,7 @@ mod tests {
             Folder(directory, Manifests::new(read, "node", &[]))
         }
 
-        /// The uids and the problems after the file has got this text; an empty one removes it.
+        /// Writes `text` to a file, or removes the file if `text` is empty. Returns the uids and the problems of the next scan.
         fn after(&mut self, file: &str, text: &str) -> String {
             let path = self.0.path().join(file);
             let _ = std::fs::remove_file(&path);
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_file_keeps_its_pod_also_through_a_restart() {
+    fn invalid_manifest_keeps_its_last_valid_pod_even_across_a_restart() {
         let mut folder = Folder::new();
         assert_eq!(folder.after("a", "broken"), "a: no pod");
         assert_eq!(folder.after("a", "p 1"), "1");
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_and_leftovers_replace_nothing() {
+    fn duplicate_manifests_and_editor_backups_do_not_replace_a_pod() {
         let mut folder = Folder::new();
         assert_eq!(folder.after("b.yaml", "p 1"), "1");
         for name in [".b.yaml.swp", "b.yaml~", "#b.yaml#", "b.yaml.bak"] {
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn the_path_may_be_a_file_or_missing() {
+    fn static_pod_path_may_be_a_file_or_missing() {
         let mut folder = Folder::new();
         folder.after("a", "p 1");
         let mut count = |name| folder.1.scan(&folder.0.path().join(name)).0.len();

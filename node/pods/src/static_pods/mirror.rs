@@ -16,17 +16,18 @@ use super::manifests::FILE;
 use crate::dispatch::{Mirrors, Pods, StaticPod};
 
 const CONFIG_SEEN: &str = "kubernetes.io/config.seen";
-/// Wait after the API did not take a change.
+/// The retry delay after a failed change of a mirror pod in the API.
 const RETRY: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 enum Change<'a> {
-    /// The mirror of this static pod.
+    /// Create the mirror pod of this static pod.
     Create(&'a Pod),
     Delete(&'a Pod),
 }
 
-/// What is to do now. An outdated mirror goes first, and its successor comes once that is seen. Pure.
+/// Returns the changes to make to the mirror pods now. An outdated mirror is deleted first, and its replacement is created once the
+/// deletion is observed. Pure.
 fn plan<'a>(pods: &'a [StaticPod], mirrors: &'a Mirrors) -> Vec<Change<'a>> {
     let is_current = |mirror: &Pod| {
         // Nothing leaves a final phase, and a pod that a shutdown has ended runs again.
@@ -47,7 +48,7 @@ fn plan<'a>(pods: &'a [StaticPod], mirrors: &'a Mirrors) -> Vec<Change<'a>> {
         .collect()
 }
 
-/// Never returns.
+/// Reconciles the mirror pods with the static pods. Never returns.
 pub(super) async fn run(client: kube::Client, health: health::Health, pods: Arc<Pods>) {
     let fix = "the static pod is not affected; correct its manifest, or what the API server names";
     let check = health.check("mirror-pods", fix);
@@ -138,7 +139,8 @@ mod tests {
 
     use super::*;
 
-    /// `state` of the static pod `1`; the mirror's hash, phase and further metadata.
+    /// Checks the changes that are planned for the static pod `1` in `state`. `mirror` has the mirror pod's hash, phase and further
+    /// metadata.
     fn check(state: &str, mirror: Option<(&str, &str, Value)>, expected: &str) {
         let pod = |value| Arc::new(serde_json::from_value::<Pod>(value).expect("a pod"));
         let own = (state != "none").then(|| StaticPod {

@@ -1,5 +1,5 @@
-//! Which cgroup driver the node uses: the runtime's. For the agent's own containerd that is systemd's where systemd runs, but not
-//! before the pods of another driver have ended (ADR 0074).
+//! Determines the node's cgroup driver, which is the runtime's. The agent's own containerd uses the systemd driver where systemd runs, but
+//! only once the pods of another driver have ended (ADR 0074).
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,10 +16,10 @@ use super::{Cgroup, systemd};
 /// How long a containerd with another driver may take to be replaced.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(200);
-/// Below the agent's directory, with a folder for each pod. The second is that of the first release.
+/// The directories below the agent's directory that have a folder for each pod. The second is that of the first release.
 const PODS_DIRS: [&str; 2] = ["kubelet/pods", "pods"];
 
-/// Who makes cgroups: the agent and the runtime themselves, or systemd.
+/// The cgroup driver: the agent and the runtime create cgroups themselves, or systemd does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Driver {
     Cgroupfs,
@@ -66,7 +66,8 @@ impl Driver {
         }
     }
 
-    /// The runtime's driver. `expected` is that of the agent's own containerd, which may be about to replace one with another.
+    /// Returns the cgroup driver that the runtime uses. `expected` is the driver of the agent's own containerd, which may be about to
+    /// replace a containerd with a different driver.
     pub(super) async fn in_use(
         runtime: &Cri,
         expected: Option<Driver>,
@@ -93,7 +94,7 @@ impl Driver {
         expected.or(configured).unwrap_or(Driver::Cgroupfs)
     }
 
-    /// What the runtime says, if anything. containerd before 2.0 says it only in its configuration.
+    /// Returns the cgroup driver that the runtime reports, if any. containerd before 2.0 shows it only in its configuration.
     pub(super) async fn reported(runtime: &Cri) -> Result<Option<Driver>, tonic::Status> {
         if let Ok(reply) = runtime.runtime_config().await
             && let Some(linux) = reply.linux
@@ -111,7 +112,8 @@ impl Driver {
     }
 }
 
-/// The kernel remembers the driver of running pods, and forgets it at a reboot.
+/// Returns the driver under which existing pods have their cgroups, or else `wanted`. The kernel's cgroup tree shows the driver of running
+/// pods until a reboot.
 fn choose(tree: &Tree, agent_dir: &Path, wanted: Driver) -> Driver {
     let folders = PODS_DIRS.map(|pods| subdirectories(&agent_dir.join(pods)));
     let uids = folders.into_iter().flatten();
@@ -122,7 +124,8 @@ fn choose(tree: &Tree, agent_dir: &Path, wanted: Driver) -> Driver {
     in_order.into_iter().find(has_pods).unwrap_or(wanted)
 }
 
-/// The default runtime decides, or runc if that one has no such option.
+/// Reads the cgroup driver from containerd's configuration: that of the default runtime, or of runc if the default runtime has no such
+/// option.
 fn of_containerd(config: &str) -> Option<Driver> {
     let config: Value = serde_json::from_str(config).ok()?;
     let containerd = config.get("containerd")?;
@@ -142,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn running_pods_keep_their_driver() {
+    fn running_pods_keep_their_cgroup_driver() {
         let (fs, sd) = (Driver::Cgroupfs, Driver::Systemd);
         let cases = [
             (vec![], sd, sd),
@@ -167,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn containerd_1_names_it_in_its_default_runtime() {
+    fn cgroup_driver_of_containerd_1_is_read_from_its_default_runtime() {
         let found = |default: &str| {
             let runtimes = json!({
                 "runc": {"options": {"SystemdCgroup": true}},

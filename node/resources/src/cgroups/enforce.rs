@@ -20,7 +20,7 @@ use crate::allocation::Allocations;
 
 /// How often the kernel's limits are read: it reports no changes of them.
 const PERIOD: Duration = Duration::from_secs(30);
-/// Pods that start together change the weights once.
+/// The delay before the CPU weights are updated, so that pods which start together cause only one update.
 const SETTLE: Duration = Duration::from_millis(200);
 const FIX: &str = "check that /sys/fs/cgroup is writable, and with the systemd driver that `systemctl status` responds";
 
@@ -33,16 +33,17 @@ pub struct Dependencies {
     pub cgroups: Cgroups,
 }
 
-/// What to do with a limit of memory or processes on all pods that is lower than the agent's.
+/// The handling of a memory or process limit on `kubepods` that is lower than the agent's own.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lower {
-    /// At the start: it is that of an earlier configuration.
+    /// Raise the limit. This applies at the agent's start, when the lower limit is from an earlier configuration.
     Raise,
-    /// Later: it is an operator's, or that of another node on the machine, and protects no less.
+    /// Keep the limit. This applies after the start, when the lower limit is an operator's or that of another node on the machine, and
+    /// protects no less.
     Keep,
 }
 
-/// Never returns.
+/// Keeps the cgroups' weights and limits as they should be. Never returns.
 pub async fn run(deps: Arc<Dependencies>, tasks: Tasks) {
     let (cgroups, allocations) = (&deps.cgroups, &deps.allocations);
     let check = deps.config.health.check("cgroups", FIX);
@@ -95,7 +96,7 @@ pub async fn run(deps: Arc<Dependencies>, tasks: Tasks) {
 }
 
 impl Cgroups {
-    /// `kubepods` and the classes.
+    /// Restores the limits of `kubepods` and of the QoS classes' cgroups.
     pub(super) async fn restore_shared(
         &self,
         burstable_cpu_millis: i64,
@@ -117,7 +118,7 @@ impl Cgroups {
         outcome
     }
 
-    /// The pods are listed under the lock, so that no resize is undone.
+    /// Restores the limits of the pods' cgroups. The pods are listed under the lock, so that no resize is undone.
     pub(super) async fn restore_pods(
         &self,
         pods: impl FnOnce() -> Vec<Arc<Pod>>,
@@ -141,7 +142,7 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Sets the limits that do not hold, except a memory limit at which the kernel would kill at once.
+    /// Rewrites the limits of a cgroup that differ from `limits`, except a memory limit at which the kernel would kill at once.
     async fn restore(
         &self,
         cgroup: &Cgroup,

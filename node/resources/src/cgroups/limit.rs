@@ -2,20 +2,20 @@
 
 use node_core::requirements::CPU_PERIOD_US;
 
-/// From here on a number means no limit: cgroup v1 shows the largest that it has.
+/// The value from which a cgroup limit means unlimited, since cgroup v1 shows no limit as its largest number.
 const UNLIMITED: u64 = 1 << 62;
-/// The kernel rounds memory down to pages, which are at most this large.
+/// The largest page size. The kernel rounds memory limits down to whole pages.
 const LARGEST_PAGE: u64 = 64 << 10;
 const PERIOD_US: u64 = CPU_PERIOD_US.unsigned_abs();
 
-/// None means no limit.
+/// One limit of a cgroup. A value of `None` means unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Limit {
-    /// The part of the CPUs when there is not enough for all, in the unit of cgroup v1.
+    /// The cgroup's share of the CPUs under contention, in the unit of cgroup v1.
     Shares(u64),
-    /// Microseconds in each period.
+    /// The CPU quota, in microseconds per period.
     Quota(Option<u64>),
-    /// Bytes.
+    /// The memory limit, in bytes.
     Memory(Option<u64>),
     Pids(Option<u64>),
 }
@@ -41,7 +41,7 @@ impl Limit {
         }
     }
 
-    /// The number in its file.
+    /// Returns the limit as the number in its cgroup file.
     pub(super) fn value(self, unified: bool) -> Option<u64> {
         match self {
             // Weights are 1 to 10000 where shares are 2 to 262144.
@@ -51,7 +51,7 @@ impl Limit {
         }
     }
 
-    /// What to write to its file.
+    /// Returns the text to write to the limit's cgroup file.
     pub(super) fn text(self, unified: bool) -> String {
         let number = match self.value(unified) {
             Some(value) => value.to_string(),
@@ -64,7 +64,7 @@ impl Limit {
         }
     }
 
-    /// Whether `found` in its file is this limit.
+    /// Returns whether the value `found` in the cgroup file matches this limit.
     pub(super) fn holds(self, unified: bool, found: Option<u64>) -> bool {
         match (self, found) {
             (Limit::Memory(Some(bytes)), Some(found)) => bytes.abs_diff(found) < LARGEST_PAGE,
@@ -72,7 +72,8 @@ impl Limit {
         }
     }
 
-    /// systemd stores a quota in whole percent, rounded down. After `daemon-reload` a pod would have less than its containers.
+    /// Rounds a CPU quota up to a whole percent. systemd stores it rounded down, so after `daemon-reload` a pod would have less than its
+    /// containers.
     pub(super) fn rounded_for_systemd(self) -> Limit {
         match self {
             Limit::Quota(Some(quota)) => {
@@ -82,7 +83,7 @@ impl Limit {
         }
     }
 
-    /// Name and value of its property.
+    /// Returns the name and value of the systemd property for this limit.
     pub(super) fn property(self, unified: bool) -> (&'static str, u64) {
         let value = self.value(unified).unwrap_or(u64::MAX);
         match (self, unified) {
@@ -110,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_and_properties_of_both_versions() {
+    fn limits_map_to_files_and_systemd_properties_of_cgroup_v1_and_v2() {
         let none = u64::MAX;
         for (limit, unified, line, property) in [
             (
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_kernel_and_systemd_round_still_holds() {
+    fn limit_still_matches_after_the_kernel_or_systemd_rounds_it() {
         assert!(Limit::Memory(Some(1_000_000)).holds(false, parse("999424\n")));
         assert!(Limit::Memory(None).holds(false, parse("9223372036854771712\n")));
         assert!(!Limit::Memory(Some(1_000_000)).holds(true, parse("max\n")));

@@ -14,14 +14,14 @@ pub(super) const CLASSES: [QosClass; 3] = [
     QosClass::BestEffort,
 ];
 
-/// A cgroup of the agent's.
+/// A cgroup that the agent manages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Cgroup {
     /// `kubepods`: all pods together.
     Pods,
-    /// Guaranteed pods have no cgroup of their class: for them this is `kubepods`.
+    /// The cgroup of a QoS class. Guaranteed pods have no cgroup of their class, so for them this is `kubepods`.
     Class(QosClass),
-    /// With the pod's uid.
+    /// The cgroup of a pod, identified by its QoS class and uid.
     Pod(QosClass, String),
 }
 
@@ -30,7 +30,7 @@ impl Cgroup {
         Cgroup::Pod(qos_class(pod), spec::uid(pod).to_owned())
     }
 
-    /// Where a pod may be of which only the uid is known.
+    /// Returns the cgroups that a pod may have if only its uid is known: one for each QoS class.
     pub(super) fn candidates(uid: &str) -> [Cgroup; 3] {
         CLASSES.map(|class| Cgroup::Pod(class, uid.to_owned()))
     }
@@ -50,12 +50,12 @@ impl Cgroup {
         all.into_iter().flatten().collect()
     }
 
-    /// The systemd unit.
+    /// Returns the name of this cgroup's systemd slice.
     pub(super) fn slice(&self) -> String {
         slice(&self.components())
     }
 
-    /// Below the root of the tree, with a leading slash.
+    /// Returns this cgroup's path below the root of the tree, with a leading slash.
     pub(super) fn path(&self, driver: Driver) -> String {
         let components = self.components();
         let directory = |index: usize| match driver {
@@ -66,7 +66,7 @@ impl Cgroup {
     }
 }
 
-/// A dash in a slice's name means a level of the tree.
+/// Builds a systemd slice name from path components. Dashes inside a component are escaped, since a dash separates the levels of the tree.
 fn slice(components: &[String]) -> String {
     let escaped: Vec<String> = components.iter().map(|c| c.replace('-', "_")).collect();
     format!("{}.slice", escaped.join("-"))
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_the_kubelets() {
+    fn cgroup_paths_match_those_of_the_kubelet() {
         for (cgroup, cgroupfs, systemd) in [
             (Cgroup::Pods, "/kubepods", "/kubepods.slice"),
             (

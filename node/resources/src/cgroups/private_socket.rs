@@ -15,10 +15,10 @@ pub(super) const SOCKET: &str = "/run/systemd/private";
 const METHOD_RETURN: u8 = 2;
 const ERROR: u8 = 3;
 const FIELD_ERROR_NAME: u8 = 4;
-/// Far more than any message of systemd's has.
+/// The maximum size of a D-Bus message that is accepted, which is far more than any message of systemd has.
 const MAX_MESSAGE: u64 = 16 << 20;
 
-/// Byte order, type, flags, version, length of the body, serial, and the header's fields.
+/// The header of a D-Bus message: byte order, type, flags, version, length of the body, serial, and the header's fields.
 type Header<Fields> = (u8, u8, u8, u8, u32, u32, Fields);
 
 #[derive(Debug, thiserror::Error)]
@@ -31,7 +31,7 @@ pub enum CallError {
     Rejected { name: String, message: String },
 }
 
-/// A connection with one call at a time, so the next reply is that call's.
+/// A connection to systemd's manager. It makes one call at a time, so the next reply belongs to that call.
 pub(super) struct Manager(BufReader<UnixStream>);
 
 impl Manager {
@@ -50,7 +50,7 @@ impl Manager {
         Ok(Manager(stream))
     }
 
-    /// Drops what the method returns.
+    /// Calls a method of systemd's manager, and discards its return value.
     pub(super) async fn call(
         &mut self,
         method: &'static str,
@@ -88,7 +88,7 @@ impl Manager {
     }
 }
 
-/// systemd writes in the machine's byte order.
+/// Wraps bytes from systemd for decoding. systemd writes in the machine's byte order.
 fn data(bytes: &[u8]) -> Data<'_, 'static> {
     Data::new(bytes, Context::new(Endian::native(), 0))
 }

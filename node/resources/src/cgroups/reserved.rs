@@ -9,9 +9,10 @@ use crate::cgroups::root_pid_limit;
 use crate::machine::Machine;
 
 const MI: u64 = 1 << 20;
-/// Enough threads for the system, and for the shims of 110 pods.
+/// The default number of reserved process ids: enough threads for the system, and for the shims of 110 pods.
 const DEFAULT_PIDS: u64 = 2000;
-/// The static policy needs a CPU that no container has for itself. Any amount reserves a whole one.
+/// The default CPU reservation under the static policy, which needs one CPU that is exclusive to no container. Any amount reserves a whole
+/// CPU.
 const DEFAULT_STATIC_CPU_MILLIS: u64 = 100;
 
 /// An amount of each resource that can be reserved.
@@ -24,7 +25,7 @@ pub struct Reserve {
 }
 
 impl Reserve {
-    /// All that the machine has.
+    /// Returns the machine's total capacity of each reservable resource.
     pub fn capacity(machine: &Machine) -> Reserve {
         Reserve {
             cpu_millis: machine.cpus * 1000,
@@ -68,7 +69,7 @@ pub struct Reservations {
     pub kube: Reserve,
 }
 
-/// Reservations that leave pods nothing.
+/// The error that the reservations leave nothing for pods.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "--system-reserved and --kube-reserved reserve {reserved}{unit} of {resource}, and the machine has {capacity}{unit}: reserve less"
@@ -86,7 +87,8 @@ impl Reservations {
         Reservations::new(&config.kubelet, Reserve::capacity(machine), is_master)
     }
 
-    /// A resource that neither flag names gets its default. One that is named is reserved exactly as by a kubelet.
+    /// Computes the effective reservations. A resource that neither flag names gets its default; a named resource is reserved exactly as by
+    /// a kubelet.
     fn new(config: &KubeletConfig, capacity: Reserve, is_master: bool) -> Reservations {
         let flags = [&config.system_reserved, &config.kube_reserved];
         let is_named = |resource| flags.iter().any(|flag| flag.value(resource).is_some());
@@ -110,7 +112,7 @@ impl Reservations {
         self.system.combine(self.kube, u64::saturating_add)
     }
 
-    /// A capacity that could not be read is not checked.
+    /// Returns an error if the reservations leave pods nothing of a resource. A capacity that could not be read is not checked.
     pub fn check(&self, capacity: Reserve) -> Result<(), OverReserved> {
         type Row = (&'static str, &'static str, fn(Reserve) -> u64);
         let rows: [Row; 4] = [
@@ -136,8 +138,8 @@ impl Reservations {
     }
 }
 
-/// For the kernel, the system's services, containerd and the agent; on a master also for the store and the API server. The part that
-/// grows with the machine is for what grows with its pods: shims, and objects in the store.
+/// Returns the default memory reservation: for the kernel, the system's services, containerd and the agent; on a master also for the store
+/// and the API server. The part that grows with the machine covers what grows with its pods: shims, and objects in the store.
 fn default_memory(capacity: u64, is_master: bool) -> u64 {
     let (base, percent, most) = if is_master {
         (320 * MI, 8, 2048 * MI)
@@ -158,7 +160,7 @@ pub(crate) fn pid_capacity() -> u64 {
     limits.flatten().min().unwrap_or(0)
 }
 
-/// What pods may use: millicores, bytes of memory, bytes of disk.
+/// Returns the node's allocatable resources: millicores, bytes of memory, and bytes of disk.
 ///
 /// As for the kubelet, this excludes reservations, eviction thresholds, and the memory in huge pages.
 pub fn allocatable(machine: &Machine, config: &AgentConfig) -> (u64, u64, u64) {
@@ -208,9 +210,9 @@ mod tests {
         }
     }
 
-    /// The table of docs/resources.md.
+    /// The expected values are those in the table of docs/resources.md.
     #[test]
-    fn the_default_grows_with_the_machine_and_leaves_pods_half() {
+    fn default_reservation_grows_with_the_machine_and_leaves_half_for_pods() {
         for (memory, agent, master) in [
             (256, 128, 128),
             (1024, 232, 401),
@@ -228,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_named_resource_has_no_default() {
+    fn explicitly_reserved_resource_gets_no_default() {
         let total = |config| Reservations::new(&config, machine(1024), true).total();
         let both = total(config(
             &[("memory", "10Mi"), ("cpu", "100m")],
@@ -246,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn reserved_cpus_replace_the_amount() {
+    fn reserved_system_cpus_replace_the_reserved_cpu_amount() {
         let mut config = config(&[], &[("cpu", "300m")]);
         config.reserved_system_cpus = vec![1];
         let found = Reservations::new(&config, machine(1024), false);
@@ -254,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn too_much_is_named() {
+    fn excessive_reservation_error_names_the_resource_and_amount() {
         let config = config(&[("memory", "1Mi")], &[("memory", "1Mi")]);
         let error = Reservations::new(&config, machine(2), false).check(machine(2));
         let text = error.expect_err("nothing is left").to_string();

@@ -1,4 +1,4 @@
-//! What each cgroup above containers is limited to. Pure.
+//! The limits of each cgroup above containers. Pure.
 //!
 //! Upstream: `pkg/kubelet/cm/helpers_linux.go`, `pkg/kubelet/cm/qos_container_manager_linux.go`.
 
@@ -17,7 +17,7 @@ pub struct Settings {
     pub pod_pids: Option<u64>,
     /// Whether CPU limits are enforced.
     pub cpu_cfs_quota: bool,
-    /// What all pods together may use. It includes the eviction thresholds, so that pods are evicted before the kernel kills.
+    /// The limits of all pods together. They include the eviction thresholds, so that pods are evicted before the kernel kills.
     all_pods: Reserve,
 }
 
@@ -43,7 +43,8 @@ impl Settings {
         }
     }
 
-    /// `kubepods` and the classes below it. When CPUs are short, pods that request none get only what is left.
+    /// Returns the limits of `kubepods` and of the QoS classes below it. Under CPU contention, pods that request no CPU get only what is
+    /// left.
     pub(super) fn shared_limits(&self, burstable_cpu_millis: i64) -> [(Cgroup, Vec<Limit>); 3] {
         let all = self.all_pods;
         let of_all = vec![
@@ -59,7 +60,8 @@ impl Settings {
         ]
     }
 
-    /// A quota would throttle a pod on CPUs that nobody else may use.
+    /// Returns the limits of a pod's cgroup. A pod with exclusive CPUs gets no CPU quota, which would throttle it on CPUs that nobody else
+    /// may use.
     pub(super) fn pod_limits(&self, sum: PodResources, has_exclusive_cpus: bool) -> Vec<Limit> {
         let has_quota = self.cpu_cfs_quota && !has_exclusive_cpus;
         let quota = positive(cpu_quota(sum.cpu_limit).unsigned_abs());
@@ -76,7 +78,7 @@ fn shares(cpu_millis: i64) -> Limit {
     Limit::Shares(cpu_shares(cpu_millis).unsigned_abs())
 }
 
-/// 0 is no limit, and so is a number too large for the kernel to tell apart from none.
+/// Returns `value` as a limit, or `None` if it is 0 or too large for the kernel to distinguish from unlimited.
 fn positive(value: u64) -> Option<u64> {
     (1..1 << 62).contains(&value).then_some(value)
 }

@@ -14,11 +14,11 @@ use super::CgroupError;
 use super::limit::Limit;
 use super::private_socket::{CallError, Manager, SOCKET};
 
-/// systemd does not respond while it reloads.
+/// The timeout of a call to systemd, which does not respond while it reloads.
 const TIMEOUT: Duration = Duration::from_secs(25);
 const UNIT_EXISTS: &str = "org.freedesktop.systemd1.UnitExists";
 const NO_SUCH_UNIT: &str = "org.freedesktop.systemd1.NoSuchUnit";
-/// For `kubepods.slice`, and for all slices below it.
+/// The systemd drop-in folders for `kubepods.slice`, and for all slices below it.
 const DROP_IN_FOLDERS: [&str; 2] = [
     "/run/systemd/system/kubepods.slice.d",
     "/run/systemd/system/kubepods-.slice.d",
@@ -54,8 +54,9 @@ pub(super) async fn apply(slice: &str, unified: bool, limits: &[Limit]) -> Resul
     in_time(slice, change).await
 }
 
-/// With them, systemd would end containers at a shutdown before their preStop hooks have run. A transient unit's own property
-/// comes too late: systemd has loaded the slice by then, and keeps its conflict with `shutdown.target`.
+/// Writes drop-ins that disable the default dependencies of the pods' slices. With those, systemd would end containers at a shutdown before
+/// their preStop hooks have run. A transient unit's own property comes too late: systemd has loaded the slice by then, and keeps its
+/// conflict with `shutdown.target`.
 fn disable_default_dependencies() -> Result<(), CgroupError> {
     const TEXT: &str = "# Written by Xebec.\n[Unit]\nDefaultDependencies=no\n";
     for folder in DROP_IN_FOLDERS {
@@ -68,7 +69,7 @@ fn disable_default_dependencies() -> Result<(), CgroupError> {
     Ok(())
 }
 
-/// Has the slice stopped, with all that still runs in it.
+/// Tells systemd to stop the slice, with everything that still runs in it.
 pub(super) async fn stop(slice: &str) -> Result<(), CgroupError> {
     let change = async {
         let mut manager = Manager::connect().await?;

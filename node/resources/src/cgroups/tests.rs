@@ -14,7 +14,7 @@ struct Node {
 }
 
 impl Node {
-    /// Of two CPUs, 1000 Mi and 1000 processes; a tenth of each is reserved.
+    /// Creates a test node with two CPUs, 1000 Mi of memory and 1000 processes; a tenth of each is reserved.
     fn new(unified: bool, config: &KubeletConfig) -> Node {
         let root = tempfile::tempdir().unwrap();
         if unified {
@@ -85,7 +85,7 @@ const ALL_PODS: [Limit; 3] = [
 ];
 
 #[tokio::test]
-async fn all_pods_get_what_is_not_reserved() {
+async fn kubepods_cgroup_is_limited_to_the_unreserved_resources() {
     for node in Node::both() {
         node.cgroups
             .restore_shared(500, Lower::Raise)
@@ -125,7 +125,7 @@ async fn a_pod_whose_cgroup_cannot_be_created_gets_no_sandbox() {
 }
 
 #[tokio::test]
-async fn lifted_limits_come_back_and_lower_ones_stay() {
+async fn raised_cgroup_limits_are_restored_and_lowered_limits_stay() {
     for node in Node::both() {
         let cgroups = &node.cgroups;
         let pod = pod("a", json!({"limits": {"cpu": "500m", "memory": "64Mi"}}));
@@ -163,7 +163,7 @@ async fn a_new_memory_limit_waits_until_the_pods_fit() {
 }
 
 #[tokio::test]
-async fn a_pod_of_the_other_driver_stays_where_it_is() {
+async fn pod_of_the_other_cgroup_driver_keeps_its_cgroup() {
     for mut node in Node::both() {
         let (old, new) = (pod("a", json!({})), pod("b", json!({})));
         node.cgroups.create_pod(&old).await.expect("a cgroup");

@@ -15,7 +15,7 @@ pub(super) struct Tree {
     pub(super) root: PathBuf,
     /// Whether it is cgroup v2.
     pub(super) unified: bool,
-    /// Those of [`CONTROLLERS`] that the kernel has.
+    /// The controllers from [`CONTROLLERS`] that the kernel has.
     controllers: Vec<&'static str>,
 }
 
@@ -24,7 +24,7 @@ impl Tree {
         Tree::at(ROOT.into())
     }
 
-    /// Version 2 where it has controllers, else version 1.
+    /// Detects the cgroup tree at `root`: version 2 if that has controllers, otherwise version 1.
     pub(super) fn at(root: PathBuf) -> Tree {
         let listed = std::fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default();
         let unified = !listed.trim().is_empty();
@@ -64,12 +64,12 @@ impl Tree {
         directory.join(limit.file(self.unified))
     }
 
-    /// The present limit of this kind.
+    /// Reads a cgroup's current limit of this kind.
     pub(super) fn read(&self, path: &str, kind: Limit) -> Option<u64> {
         limit::parse(&std::fs::read_to_string(self.file(path, kind)).ok()?)
     }
 
-    /// In bytes, with the page cache.
+    /// Returns a cgroup's memory usage in bytes, including the page cache.
     pub(super) fn memory_usage(&self, path: &str) -> Option<u64> {
         let file = if self.unified {
             "memory.current"
@@ -80,7 +80,7 @@ impl Tree {
         text.trim().parse().ok()
     }
 
-    /// In bytes: what the kernel can only get back by killing.
+    /// Returns the bytes of a cgroup's memory that the kernel can only free by killing.
     pub(super) fn unreclaimable_memory(&self, path: &str) -> u64 {
         let cache: &[&str] = if self.unified {
             &["active_file", "inactive_file", "slab_reclaimable"]
@@ -95,7 +95,7 @@ impl Tree {
         self.memory_usage(path).unwrap_or(0).saturating_sub(cached)
     }
 
-    /// Creates the cgroup if it is missing, and writes every limit. The error is the first of all.
+    /// Creates the cgroup if it is missing, and tries to write every limit. Returns the first error.
     pub(super) fn apply(&self, path: &str, limits: &[Limit]) -> Result<(), CgroupError> {
         for controller in &self.controllers {
             let directory = self.directory(controller, path);

@@ -1,6 +1,6 @@
-//! The exclusive CPUs on disk, so that containers keep theirs over a restart of the agent.
+//! The checkpoint of exclusive CPUs, so that containers keep theirs across a restart of the agent.
 //!
-//! It is replaced atomically. One that is missing or damaged costs only that: the pods get CPUs again, perhaps others.
+//! It is replaced atomically. If it is missing or damaged, the pods are just assigned CPUs again, perhaps different ones.
 //!
 //! Upstream: `pkg/kubelet/cm/cpumanager/state`.
 
@@ -15,7 +15,7 @@ use super::policy::Assignments;
 
 pub const FILE_NAME: &str = "cpu_manager_state";
 
-/// The kubelet's fields, without its checksum. Only `entries` is read.
+/// The CPU manager's checkpoint, with the kubelet's fields but without its checksum. Only `entries` is read.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Checkpoint {

@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// No kernel has more CPUs.
+/// The upper bound on CPU numbers; no kernel supports more CPUs.
 const MAX_CPUS: u32 = 1 << 16;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ impl CpuSet {
         self.0.is_empty()
     }
 
-    /// Ascending.
+    /// Iterates over the CPU numbers in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u32> {
         self.0.iter().copied()
     }
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_are_read_and_written_as_the_kernel_does() {
+    fn cpu_lists_are_parsed_and_formatted_as_the_kernel_does() {
         for (text, normal) in [
             ("\n", ""),
             ("3", "3"),

@@ -15,7 +15,7 @@ use super::topology::Topology;
 
 /// The exclusive CPUs of one pod, by container.
 pub(super) type Assignment = BTreeMap<String, CpuSet>;
-/// By pod uid.
+/// The exclusive CPUs of all pods, keyed by pod uid.
 pub(super) type Assignments = BTreeMap<String, Assignment>;
 
 /// Why a pod gets no CPUs, in the kubelet's words.
@@ -54,7 +54,7 @@ impl AdmitError {
 #[derive(Debug, Clone)]
 pub(super) struct StaticPolicy {
     pub(super) topology: Topology,
-    /// Never exclusive.
+    /// The reserved CPUs, which are never assigned exclusively.
     pub(super) reserved: CpuSet,
     pub(super) options: CpuManagerPolicyOptions,
 }
@@ -90,7 +90,8 @@ impl StaticPolicy {
         &self.allocatable() - &union(assignments.values().flat_map(BTreeMap::values))
     }
 
-    /// Where all other containers run. Never empty: the kernel would read that as all CPUs.
+    /// Returns the CPUs on which containers without exclusive CPUs run. The set is never empty, since the kernel would read that as all
+    /// CPUs.
     pub(super) fn shared_pool(&self, assignments: &Assignments) -> CpuSet {
         let free = self.free(assignments);
         if self.options.strict_cpu_reservation && !free.is_empty() {
@@ -99,7 +100,7 @@ impl StaticPolicy {
         &free | &self.reserved
     }
 
-    /// The pod's CPUs: those that it has, if they still are what it asks for.
+    /// Chooses the pod's exclusive CPUs. It keeps its current CPUs if they still match its requests.
     pub(super) fn assign(
         &self,
         pod: &Pod,
@@ -166,7 +167,8 @@ impl StaticPolicy {
         })
     }
 
-    /// Drops from a checkpoint the pods whose CPUs are gone, reserved or another's by now. They get new ones when they are added.
+    /// Drops from a checkpoint the pods whose CPUs no longer exist, are reserved, or belong to another pod. They get new CPUs when they are
+    /// added.
     pub(super) fn validate(&self, assignments: &mut Assignments) {
         let mut free = self.allocatable();
         assignments.retain(|_, assignment| {

@@ -15,7 +15,7 @@ fn set(text: &str) -> CpuSet {
     text.parse().unwrap()
 }
 
-/// Numbered as on x86: sockets alternate, and all first threads come before the second ones.
+/// Builds a CPU topology that is numbered as on x86: sockets alternate, and all first threads come before the second threads.
 fn machine(sockets: u32, cores_per_socket: u32, threads: u32) -> Topology {
     let cores = sockets * cores_per_socket;
     Topology::new((0..cores * threads).map(|cpu| {
@@ -44,7 +44,8 @@ fn manager(policy: &StaticPolicy, directory: &Path) -> CpuManager {
     CpuManager::new(policy.clone(), directory.join(checkpoint::FILE_NAME))
 }
 
-/// Init containers with whether they are sidecars, named `i0`, `i1`, …; containers `c0`, `c1`, …; CPU in thousandths.
+/// Builds a pod from CPU amounts in millicores. The init containers, each with whether it is a sidecar, are named `i0`, `i1`, …; the
+/// containers `c0`, `c1`, ….
 fn pod(uid: &str, init: &[(u32, bool)], containers: &[u32]) -> Pod {
     let container = |name: String, millis: u32| {
         let amounts = json!({"cpu": format!("{millis}m"), "memory": "1Mi"});
@@ -70,7 +71,7 @@ fn cpus(manager: &CpuManager, uid: &str, container: &str) -> String {
 }
 
 #[test]
-fn whole_sockets_and_cores_come_first() {
+fn whole_sockets_and_cores_are_assigned_first() {
     let (single, dual) = (machine(1, 4, 2), machine(2, 3, 2));
     for (topology, free, count, expected) in [
         (&single, "0-7", 1, Some("0")),
@@ -140,7 +141,7 @@ fn containers_reuse_the_cpus_of_init_containers_but_not_of_sidecars() {
 }
 
 #[test]
-fn options_keep_cores_whole_and_reserved_cpus_empty() {
+fn policy_options_assign_whole_cores_and_keep_pods_off_reserved_cpus() {
     let directory = tempfile::tempdir().unwrap();
     let manager = manager(
         &policy(machine(1, 4, 2), "0-1", true, true),
@@ -156,7 +157,7 @@ fn options_keep_cores_whole_and_reserved_cpus_empty() {
 }
 
 #[test]
-fn a_checkpoint_that_does_not_fit_costs_only_the_choice_of_cpus() {
+fn unusable_checkpoint_only_causes_cpus_to_be_reassigned() {
     let directory = tempfile::tempdir().unwrap();
     let reserving = |cpus| {
         manager(

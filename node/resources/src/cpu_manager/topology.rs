@@ -33,7 +33,7 @@ fn read_list(path: &Path) -> Option<CpuSet> {
     (!cpus.is_empty()).then_some(cpus)
 }
 
-/// Where one CPU is. A core is named by its first CPU, since core ids repeat in each socket.
+/// The position of one CPU in the topology. A core is identified by its first CPU, since core ids repeat in each socket.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Place {
     pub(super) numa_node: u32,
@@ -53,7 +53,7 @@ impl Topology {
         Topology::read(Path::new(SYSFS), &usable_cpus())
     }
 
-    /// What sysfs does not say is taken as one socket without hyper-threads.
+    /// Reads the topology of `cpus` from sysfs. Where sysfs lacks the data, one socket without hyper-threads is assumed.
     pub(super) fn read(sysfs: &Path, cpus: &CpuSet) -> Topology {
         let nodes = read_list(&sysfs.join("node/online")).unwrap_or_default();
         let of_node = |node| {
@@ -100,18 +100,19 @@ impl Topology {
         &self.levels[2]
     }
 
-    /// Rounded down, where cores differ.
+    /// Returns the number of CPUs per core, rounded down if cores differ.
     pub(super) fn cpus_per_core(&self) -> usize {
         (self.cpus.len() / self.cores().len().max(1)).max(1)
     }
 
-    /// Those of `cpus` whose siblings are all among them.
+    /// Returns the CPUs in `cpus` whose sibling threads are all in `cpus` too.
     pub(super) fn whole_cores(&self, cpus: &CpuSet) -> CpuSet {
         let whole = self.cores().iter().filter(|core| core.is_subset(cpus));
         whole.flat_map(CpuSet::iter).collect()
     }
 
-    /// `count` of the `free` CPUs: whole sockets and NUMA nodes first, then whole cores, then single threads. None if there are fewer.
+    /// Chooses `count` of the `free` CPUs: whole sockets and NUMA nodes first, then whole cores, then single threads. Returns `None` if too
+    /// few are free.
     pub(super) fn take(&self, free: &CpuSet, count: usize) -> Option<CpuSet> {
         let mut taken = CpuSet::default();
         for depth in 0..self.levels.len() {
@@ -130,7 +131,8 @@ impl Topology {
         (taken.len() == count).then_some(taken)
     }
 
-    /// The groups of a level that have a free CPU. At each level the one with the fewest comes first, so that others stay whole.
+    /// Returns the groups of a topology level that have a free CPU. At each level the group with the fewest free CPUs comes first, so that
+    /// others stay whole.
     fn fullest_first(&self, free: &CpuSet, depth: usize) -> Vec<&CpuSet> {
         let rank = |cpu: u32| -> Vec<(usize, usize)> {
             let position = |level: &Vec<CpuSet>| {

@@ -25,7 +25,8 @@ pub(super) struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// The state, passed through `after_reboot` if it is of another boot. A file that cannot be read counts as none.
+    /// Loads the state, and passes it through `after_reboot` if it was written in an earlier boot. An unreadable file gives the default
+    /// state.
     pub(super) fn load<T: DeserializeOwned + Default>(&self, after_reboot: fn(&mut T)) -> T {
         let read =
             || -> io::Result<File<T>> { Ok(serde_json::from_slice(&std::fs::read(&self.path)?)?) };
@@ -45,7 +46,7 @@ impl Checkpoint {
         }
     }
 
-    /// Returns when the state is on the disk. Writes nothing if it is there already.
+    /// Writes the state durably, unless the file already has it.
     pub(super) fn save(&self, state: &impl Serialize) -> Result<(), CheckpointError> {
         let boot_id = self.boot_id.clone();
         let write = || -> io::Result<()> {
@@ -55,7 +56,8 @@ impl Checkpoint {
         write().map_err(CheckpointError)
     }
 
-    /// For a change that may be lost, since the next start of the agent makes it again. A full disk must not keep a pod from ending.
+    /// Saves the state and only logs a failure, for changes that the next start of the agent would make again. A full disk must not keep a
+    /// pod from ending.
     pub(super) fn save_or_warn(&self, state: &impl Serialize) {
         if let Err(error) = self.save(state) {
             tracing::warn!(%error, "the checkpoint of devices is out of date");

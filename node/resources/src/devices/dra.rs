@@ -101,7 +101,7 @@ impl Dra {
         }
     }
 
-    /// Has all claims of the pod prepared. Those that are need neither a master nor their driver.
+    /// Has the drivers prepare all claims of the pod. Claims that are already prepared need neither a master nor their driver.
     pub(super) async fn prepare(&self, pod: &Pod) -> Result<(), ClaimError> {
         let references = references::of_pod(pod)?;
         if references.is_empty() {
@@ -120,7 +120,8 @@ impl Dra {
         prepared
     }
 
-    /// Nothing is recorded unless all is in order: a pod whose driver was never installed can be deleted.
+    /// Validates the pod's claims and records that the pod uses them. Nothing is recorded unless all are in order, so a pod whose driver
+    /// was never installed can be deleted.
     async fn add_pod(&self, pod: &Pod, references: &[Reference<'_>]) -> Result<(), ClaimError> {
         let (uid, mut new) = (spec::uid(pod), Vec::new());
         for reference in references {
@@ -163,7 +164,8 @@ impl Dra {
         Ok(())
     }
 
-    /// Takes the pod off its claims, and has those unprepared that no other pod uses. One that fails does not hold up the others.
+    /// Removes the pod from its claims, and has the drivers unprepare the claims that no other pod uses. A claim that fails does not block
+    /// the others.
     pub(super) async fn unprepare(&self, uid: &str) -> Result<(), ClaimError> {
         let (claims, begun) = (self.claims_of(uid), Instant::now());
         if claims.is_empty() {

@@ -34,7 +34,7 @@ const CHECKPOINT: &str = "device-plugins.json";
 const HEALTHY: &str = "Healthy";
 /// How long a plugin may be gone before its devices leave the Node's capacity, as the kubelet's. A pod waits as long for its devices.
 const GRACE_PERIOD: Duration = Duration::from_secs(300);
-/// How often plugins that are gone are looked at.
+/// How often the grace periods of plugins that are gone are checked.
 const EXPIRY_PERIOD: Duration = Duration::from_secs(10);
 
 /// How many devices a resource has.
@@ -42,11 +42,11 @@ const EXPIRY_PERIOD: Duration = Duration::from_secs(10);
 pub struct Capacity {
     pub total: usize,
     pub healthy: usize,
-    /// Whether its plugin is here and has listed its devices.
+    /// Whether the resource's plugin is connected and has listed its devices.
     pub registered: bool,
 }
 
-/// By the name of the extended resource.
+/// The capacity of each extended resource, keyed by its name.
 pub type Capacities = BTreeMap<String, Capacity>;
 
 /// Why a container does not get a plugin's devices, in the kubelet's words.
@@ -67,15 +67,15 @@ pub enum AllocateError {
     Checkpoint(#[from] CheckpointError),
 }
 
-/// One extended resource. Only its name is checkpointed: pods that ask for it wait for its plugin.
+/// One extended resource of a device plugin. Only its name is checkpointed, so that pods which request it wait for its plugin.
 #[derive(Serialize, Deserialize)]
 struct Resource {
     #[serde(skip)]
     endpoint: Option<Arc<Endpoint>>,
-    /// By ID, as last listed.
+    /// The devices as the plugin last listed them, keyed by ID.
     #[serde(skip)]
     devices: BTreeMap<String, pb::Device>,
-    /// Since when no plugin lists them.
+    /// The time since which no plugin has listed the devices.
     #[serde(skip, default = "just_now")]
     gone_since: Option<Instant>,
 }
@@ -119,7 +119,7 @@ impl Resource {
 struct State {
     resources: BTreeMap<String, Resource>,
     assignments: Assignments,
-    /// Since when pods wait for devices, by UID.
+    /// The time since which each pod has been waiting for devices, keyed by UID.
     #[serde(skip)]
     waiting: HashMap<String, Instant>,
 }
@@ -144,7 +144,7 @@ impl State {
         found.ok_or_else(|| AllocateError::Unregistered(name.into()))
     }
 
-    /// The container's limits that device plugins serve. They are noted, so that the resources stay known while the pod waits.
+    /// Returns the container's limits that device plugins serve. They are recorded, so that the resources stay known while the pod waits.
     fn requests<'a>(&mut self, pod: &'a Pod, container: &'a Container) -> Vec<Request<'a>> {
         let limits = container.resources.iter().flat_map(|r| &r.limits);
         let mut requests = Vec::new();
@@ -207,7 +207,7 @@ impl DevicePlugins {
         self.capacities.subscribe()
     }
 
-    /// Changes the resources, and publishes what follows from it.
+    /// Applies a change to the state, and publishes the resulting capacities.
     fn update(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.state.lock();
         change(&mut state);
@@ -220,7 +220,7 @@ impl DevicePlugins {
         }
     }
 
-    /// The plugin replaces any other of its resource.
+    /// Records that a plugin has connected. It replaces any other plugin of the same resource.
     fn connected(&self, endpoint: &Arc<Endpoint>) {
         self.update(|state| {
             let resource = state.resources.entry(endpoint.resource.clone());
@@ -230,7 +230,7 @@ impl DevicePlugins {
         });
     }
 
-    /// What a plugin says counts only while it is the one of its resource.
+    /// Applies a plugin's update to its resource, but only while it is the current plugin of that resource.
     fn update_resource(&self, endpoint: &Arc<Endpoint>, change: impl FnOnce(&mut Resource)) {
         self.update(|state| {
             let resource = state.resources.get_mut(&endpoint.resource);
@@ -300,7 +300,7 @@ impl DevicePlugins {
         Ok(())
     }
 
-    /// Notes whether the pod still waits for devices, and says whether it has done so for the whole grace period.
+    /// Records whether the pod still waits for devices, and returns whether it has waited for the whole grace period.
     pub(super) fn has_waited_too_long(&self, pod: &Pod, waits: bool) -> bool {
         let waiting = &mut self.state.lock().waiting;
         if !waits {
@@ -340,7 +340,8 @@ impl DevicePlugins {
         endpoint.allocate(ids).await
     }
 
-    /// What the plugins add to a container that is about to start. One that restarts needs no plugin, as with a kubelet.
+    /// Returns the settings that the plugins add to a container that is about to start. As with a kubelet, a container that restarts needs
+    /// no plugin.
     pub(super) async fn pre_start(
         &self,
         pod: &Pod,

@@ -23,7 +23,7 @@ use crate::devices::Dependencies;
 
 const SOCKET: &str = "kubelet.sock";
 
-/// The kubelet's rate limit: 100 requests a second, and 10 at once.
+/// The interval between requests under the kubelet's rate limit: 100 requests a second, with a burst of 10.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 const BURST: u32 = 10;
 
@@ -48,7 +48,7 @@ impl RateLimit {
     }
 }
 
-/// Returns if the socket fails or is removed.
+/// Serves the pod-resources API. Returns only if the socket fails or is removed.
 pub(super) async fn serve(deps: Arc<Dependencies>, pods: Arc<dyn PodSet>) {
     let path = deps.volumes.kubelet_dir().pod_resources().join(SOCKET);
     let routes = Routes::new(PodResourcesListerServer::new(Lister {
@@ -70,7 +70,8 @@ impl Lister {
         Ok(())
     }
 
-    /// Init containers that end are left out: their devices go to the others.
+    /// Returns a pod's entry in the pod-resources API. Init containers that run to completion are left out, since their devices go to the
+    /// other containers.
     fn pod(&self, pod: &Pod) -> pb::PodResources {
         let init = spec::init_containers(pod).iter();
         let sidecars = init.filter(|container| spec::is_sidecar(container));
@@ -94,7 +95,7 @@ impl Lister {
         }
     }
 
-    /// One entry for each device.
+    /// Converts device IDs by resource to the API's format, with one entry for each device.
     fn devices(&self, all: BTreeMap<String, BTreeSet<String>>) -> Vec<pb::ContainerDevices> {
         let mut devices = Vec::new();
         for (resource, ids) in all {
@@ -111,7 +112,7 @@ impl Lister {
         devices
     }
 
-    /// One entry for each claim, with the devices that the container has of it.
+    /// Returns a container's DRA resources: one entry for each claim, with the devices that the container has from it.
     fn claims(&self, pod: &Pod, container: &Container) -> Vec<pb::DynamicResource> {
         let mut claims: BTreeMap<&str, Vec<pb::ClaimResource>> = BTreeMap::new();
         for (used, devices) in self.deps.devices.dra.devices(pod, container) {

@@ -1,4 +1,4 @@
-//! Each container carries its devices in an annotation. At start the agent believes the running containers over its checkpoints.
+//! Each container carries its devices in an annotation. At its start, the agent trusts the running containers over its checkpoints.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,12 +13,12 @@ use super::dra::Claim;
 
 const ANNOTATION: &str = "xebec.io/devices";
 
-/// The value of the annotation, as JSON.
+/// The value of a container's device annotation, as JSON.
 #[derive(Serialize, Deserialize)]
 struct Record {
     /// The container's device IDs, by resource.
     resources: BTreeMap<String, BTreeSet<String>>,
-    /// All claims of its pod.
+    /// All claims of the container's pod.
     claims: Vec<Claim>,
 }
 
@@ -35,7 +35,8 @@ impl Devices {
         Some((ANNOTATION.into(), serde_json::to_string(&record).ok()?))
     }
 
-    /// Succeeds once. No device is handed out before.
+    /// Recovers the device assignments from the runtime's containers; once it has succeeded, it does nothing. No device is handed out
+    /// before that.
     pub(super) async fn recover(&self) -> Result<(), Status> {
         let recover = || async {
             if !self.cri.gate().lists_are_complete() {

@@ -8,14 +8,15 @@ use k8s_cri::v1 as cri;
 use serde::{Deserialize, Serialize};
 use xebec_proto::deviceplugin::ContainerAllocateResponse;
 
-/// Where two plugins name the same variable, path or annotation, the first wins; the container's own spec wins over both.
+/// The settings that plugins and drivers add to a container. Where two plugins name the same variable, path or annotation, the first wins;
+/// the container's own spec wins over both.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct RunOptions {
     envs: BTreeMap<String, String>,
     pub(super) annotations: BTreeMap<String, String>,
-    /// By the path in the container.
+    /// The mounts to add, keyed by their path in the container.
     mounts: BTreeMap<String, Mount>,
-    /// By the path in the container.
+    /// The device nodes to add, keyed by their path in the container.
     device_nodes: BTreeMap<String, DeviceNode>,
     pub(super) cdi_devices: Vec<String>,
 }
@@ -32,7 +33,7 @@ struct DeviceNode {
     permissions: String,
 }
 
-/// A runtime without CDI ignores the devices, and the container would start without them.
+/// The error that the runtime lacks CDI support. It would ignore the devices, and the container would start without them.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot inject the CDI devices {devices}: containerd {version} {cause}")]
 pub struct NoCdi {
@@ -88,7 +89,8 @@ impl RunOptions {
         }
     }
 
-    /// CRI has no feature flag for CDI. Runtimes other than containerd are assumed to have it.
+    /// Returns an error if the container needs CDI devices and the runtime does not support them. CRI has no feature flag for CDI, so
+    /// runtimes other than containerd are assumed to have it.
     pub(super) fn check_cdi(
         &self,
         version: &cri::VersionResponse,
@@ -122,7 +124,7 @@ impl RunOptions {
         environment.splice(..0, added);
     }
 
-    /// Adds all but the variables.
+    /// Adds these options to a container's configuration, except for the environment variables.
     pub fn apply(self, config: &mut cri::ContainerConfig) {
         for (key, value) in self.annotations {
             config.annotations.entry(key).or_insert(value);
@@ -181,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn the_spec_wins_and_then_the_first_plugin() {
+    fn container_spec_overrides_plugins_and_the_first_plugin_overrides_later_ones() {
         let mut options = response("a");
         options.merge(response("b"));
         let pair = |key: &str, value: &str| (key.to_string(), value.to_string());

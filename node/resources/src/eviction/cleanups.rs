@@ -1,4 +1,4 @@
-//! The evicted pods whose cleanup could not be awaited, and what they will still free. Pure.
+//! The evicted pods whose cleanup could not be awaited, and the resources that they will still free. Pure.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -11,11 +11,11 @@ use super::rules::Shortage;
 pub(super) struct Cleanup {
     pub(super) signal: Signal,
     pub(super) used: u64,
-    /// From then on it counts as stuck.
+    /// The time from which the cleanup counts as stuck.
     pub(super) deadline: Instant,
 }
 
-/// By the pods' uids.
+/// The pending cleanups of evicted pods, keyed by pod uid.
 pub(super) type Cleanups = BTreeMap<String, Cleanup>;
 
 /// Whether the cleanups that are still running will end the shortage.

@@ -14,19 +14,19 @@ use super::{measure, metrics};
 use crate::eviction::Dependencies;
 
 const REASON: &str = "Evicted";
-/// What a pod gets at a hard threshold or a limit of its own, as from the kubelet.
+/// The grace period of a pod that is evicted for a hard threshold or for exceeding its own limit, as with the kubelet.
 pub(super) const HARD_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Why and how a pod is evicted.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Eviction {
-    /// The label of the metric.
+    /// The signal that caused the eviction, as the label of the metric.
     pub(super) signal: &'static str,
     pub(super) message: String,
     pub(super) annotations: BTreeMap<String, String>,
-    /// None: the pod's own.
+    /// The grace period of the eviction; with `None` the pod gets its own.
     pub(super) grace_period: Option<Duration>,
-    /// The node is the cause, not the pod: a Job need not count it as a failure.
+    /// Whether the node, and not the pod, is the cause. A Job then need not count the eviction as a failure.
     pub(super) is_disruption: bool,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct Eviction {
 pub(super) struct Evictor {
     pub(super) deps: Arc<Dependencies>,
     pub(super) pods: Arc<dyn PodSet>,
-    /// Pods that were evicted and may still run. One that does not end is chosen again, and is not announced again.
+    /// The pods that were evicted and may still run. A pod that does not end is chosen again, but its eviction is not reported again.
     announced: Arc<Mutex<HashSet<String>>>,
 }
 
@@ -54,7 +54,7 @@ impl Evictor {
         pods
     }
 
-    /// Returns at once; the pod's worker does the rest.
+    /// Evicts a pod. Returns at once; the pod's worker terminates it.
     pub(super) fn evict(&self, pod: &Pod, eviction: Eviction) {
         let Eviction {
             signal, message, ..
@@ -81,8 +81,8 @@ impl Evictor {
         }
     }
 
-    /// Shortens the grace period of an evicted pod. Without any, its processes are killed here and now: the runtime may be slow on
-    /// a node that is nearly exhausted.
+    /// Shortens the grace period of an evicted pod. With a zero grace period, its processes are killed directly, since the runtime may be
+    /// slow on a node that is nearly exhausted.
     pub(super) fn hurry(&self, pod: &Pod, grace_period: Duration) {
         let termination = Termination {
             grace_period: Some(grace_period),

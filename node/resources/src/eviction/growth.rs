@@ -1,4 +1,4 @@
-//! Whether pods write so fast that the node cannot wait for garbage collection, or for an evicted pod's cleanup. Pure.
+//! Detects pods that write so fast that the node cannot wait for garbage collection, or for an evicted pod's cleanup. Pure.
 
 use std::time::Instant;
 
@@ -6,7 +6,7 @@ use super::rank::negligible;
 use super::rules::Shortage;
 use super::trend::Trend;
 
-/// The course of the pods' disk usage during one such wait.
+/// The growth of the pods' disk usage during one wait for garbage collection or for a cleanup.
 #[derive(Debug, Default)]
 pub(super) struct Growth {
     trend: Trend,
@@ -14,7 +14,7 @@ pub(super) struct Growth {
 }
 
 impl Growth {
-    /// Takes in what the pods use now. True if they are about to use up half of the threshold.
+    /// Records the pods' current disk usage. Returns true if they are about to use up half of the threshold.
     pub(super) fn is_too_fast(&mut self, now: Instant, used: u64, shortage: &Shortage) -> bool {
         self.trend.observe(now, u64::MAX - used);
         let lowest = self.lowest.map_or(used, |lowest| lowest.min(used));

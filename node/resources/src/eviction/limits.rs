@@ -24,10 +24,10 @@ use super::measure::{Owner, Storage};
 use super::trend::{MAX_INTERVAL, STEADY_INTERVAL};
 
 const STORAGE: &str = "ephemeral-storage";
-/// The pause after a count is so many times as long as the count, up to a minute.
+/// The factor by which the pause after measuring disk usage exceeds the time that the measurement took. The pause is at most a minute.
 const PAUSE_FACTOR: u32 = 50;
 
-/// Counts every 10 s, and sooner while the disk fills. Never returns.
+/// Evicts the pods that exceed their storage limits. It measures every 10 s, and sooner while the disk fills. Never returns.
 pub(super) async fn enforce(evictor: Evictor, disk_fills: Arc<Notify>) {
     loop {
         let _ = timeout(MAX_INTERVAL - STEADY_INTERVAL, disk_fills.notified()).await;
@@ -47,7 +47,7 @@ pub(super) async fn enforce(evictor: Evictor, disk_fills: Arc<Notify>) {
     }
 }
 
-/// Those in memory are left out: the kernel keeps them within their size.
+/// Returns the size limits of the pod's `emptyDir` volumes on disk. Volumes in memory are left out, since the kernel enforces their size.
 fn volume_limits(pod: &Pod) -> impl Iterator<Item = (&String, &Quantity)> {
     spec::volumes(pod).iter().filter_map(|volume| {
         let empty_dir = volume.empty_dir.as_ref()?;

@@ -29,12 +29,12 @@ use super::{Conditions, Pressure, limits, measure, metrics, rank};
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the garbage collection may take before pods are evicted beside it.
 const GC_TIMEOUT: Duration = Duration::from_secs(60);
-/// containerd deletes the files of layers in the background, after it has answered.
+/// How long to wait for disk space to be freed, since containerd deletes the files of layers in the background after it has responded.
 const DISK_SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same for the kernel, with the memory and the ids of dead processes.
+/// How long to wait for the kernel to free the memory and the ids of dead processes.
 const KERNEL_SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What the loops share.
+/// The state that the eviction loops of all node conditions share.
 #[derive(Clone)]
 pub(super) struct Manager {
     pub(super) evictor: Evictor,
@@ -49,9 +49,9 @@ struct Loop {
     pressure: Pressure,
     rules: Rules,
     observer: Observer,
-    /// When a signal last had no pod to evict.
+    /// The last time at which each signal had no pod to evict.
     gave_up: BTreeMap<Signal, Instant>,
-    /// The free bytes of the node's disk at the last look.
+    /// The free bytes of the node's disk at the last observation.
     disk_free: u64,
     collection: Option<JoinHandle<()>>,
     /// The evicted pods whose cleanup could not be awaited. They are not chosen again during this shortage.
@@ -59,7 +59,7 @@ struct Loop {
 }
 
 impl Manager {
-    /// Never returns.
+    /// Runs the eviction loop of one node condition. Never returns.
     pub(super) async fn run(self, pressure: Pressure) {
         let deps = self.evictor.deps.clone();
         let is_master = deps.config.settings.is_some();
@@ -121,7 +121,7 @@ impl Loop {
         notifier.inspect_err(warn).ok()
     }
 
-    /// Reads the signals, and keeps the node condition true.
+    /// Reads the eviction signals, and updates the node condition.
     fn observe(&mut self) {
         let (now, mut seen) = (Instant::now(), BTreeMap::new());
         let observer = &self.observer;
@@ -149,7 +149,7 @@ impl Loop {
         });
     }
 
-    /// The shortage of a signal as it is now, if it still is one.
+    /// Observes a signal again, and returns its shortage if there still is one.
     fn recheck(&mut self, signal: Signal) -> Option<Shortage> {
         self.observe();
         self.rules.shortage_of(signal)
@@ -209,8 +209,8 @@ impl Loop {
         true
     }
 
-    /// Deletes dead containers and unused images, if they are on the signal's filesystem. Returns early if pods write so fast that
-    /// the disk would be full before.
+    /// Deletes dead containers and unused images, if they are on the signal's filesystem. Returns early if pods write so fast that the disk
+    /// would be full first.
     async fn collect_garbage(&mut self, signal: Signal) {
         let device = |signal| measure::device_of(self.observer.filesystem(signal));
         if device(signal) != device(Signal::ImageFs) {
@@ -281,7 +281,7 @@ impl Loop {
         storage.iter().map(candidate).collect()
     }
 
-    /// None if no pod was evicted.
+    /// Chooses and evicts one pod for a shortage. Returns `None` if no pod was evicted.
     async fn evict_one(&mut self, shortage: Shortage) -> Option<()> {
         let evictor = self.manager.evictor.clone();
         let (signal, deps, measured) = (shortage.signal, &evictor.deps, Instant::now());

@@ -1,5 +1,5 @@
-//! What pods use at this moment. The runtime's numbers for writable layers are up to 10 s old, and those of `/stats/summary` a
-//! minute: by them, a pod that has just filled the disk would use nothing.
+//! Measures the current usage of pods. The runtime's numbers for writable layers are up to 10 s old, and those of `/stats/summary` a
+//! minute, so by them a pod that has just filled the disk would use nothing.
 
 use std::collections::HashMap;
 use std::os::unix::fs::MetadataExt;
@@ -26,15 +26,15 @@ use crate::stats::volumes::{Size, size_of};
 const RUNTIME_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an eviction waits for the names of containers, which only its message needs.
 const NAMES_TIMEOUT: Duration = Duration::from_millis(100);
-/// What containers can write in the pod's directory beside its volumes: the hosts file and termination messages.
+/// The entries of a pod's directory that containers can write besides its volumes: the hosts file and termination messages.
 const POD_FILES: [&str; 2] = ["etc-hosts", "containers"];
 
-/// Whose files they are.
+/// The owner of a part of a pod's ephemeral storage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Owner {
     Pod,
     Volume(String),
-    /// Its writable layer, or its logs.
+    /// The writable layer or the logs of the container with this name.
     Container(String),
 }
 
@@ -42,7 +42,7 @@ pub(super) enum Owner {
 #[derive(Debug, Clone)]
 pub(super) struct Files {
     pub(super) owner: Owner,
-    /// Of their filesystem; None if that is not known.
+    /// The device of the filesystem that holds the files, or `None` if it is not known.
     pub(super) device: Option<u64>,
     pub(super) size: Size,
 }
@@ -55,7 +55,7 @@ pub(super) struct Storage {
 }
 
 impl Storage {
-    /// What the pod uses of the filesystem `device`.
+    /// Returns the pod as an eviction candidate, with its usage of the filesystem `device`.
     pub(super) fn candidate(&self, resource: Resource, device: Option<u64>) -> Candidate {
         let mut candidate = Candidate::new(self.pod.clone(), 0);
         let is_there = |files: &&Files| files.device.is_none() || files.device == device;
@@ -81,7 +81,8 @@ pub(super) fn group_of(deps: &Dependencies, pod: &Pod) -> Group {
     Group::new(&deps.cgroups, deps.cgroups.path(&Cgroup::of(pod)))
 }
 
-/// The pod's memory without its page cache, or its threads. A pod without a cgroup uses nothing.
+/// Returns the pod as an eviction candidate, with its memory usage without page cache, or its number of threads. A pod without a cgroup
+/// uses nothing.
 pub(super) fn in_cgroup(deps: &Dependencies, pod: Arc<Pod>, resource: Resource) -> Candidate {
     let group = group_of(deps, &pod);
     let used = match resource {
@@ -105,7 +106,7 @@ pub(super) async fn add_container_memory(deps: &Dependencies, candidate: &mut Ca
     }
 }
 
-/// Counts the files of these pods. None if the runtime does not say what runs.
+/// Measures the ephemeral storage of these pods. Returns `None` if the runtime does not list the running containers.
 pub(super) async fn storage(deps: &Arc<Dependencies>, pods: Vec<Arc<Pod>>) -> Option<Vec<Storage>> {
     let layers = timeout(RUNTIME_TIMEOUT, layers(deps)).await.ok()?.ok()?;
     let (deps, (done, counted)) = (deps.clone(), oneshot::channel());
@@ -121,11 +122,11 @@ pub(super) async fn storage(deps: &Arc<Dependencies>, pods: Vec<Arc<Pod>>) -> Op
 /// The writable layer of a running container.
 enum Layer {
     Directory(PathBuf),
-    /// As the runtime last counted it, for snapshotters other than overlayfs.
+    /// The layer's size as the runtime last measured it, for snapshotters other than overlayfs.
     Reported(Size),
 }
 
-/// By the pod's uid, with the containers' names.
+/// The writable layers of each pod with their containers' names, keyed by pod uid.
 type Layers = HashMap<String, Vec<(String, Layer)>>;
 
 async fn layers(deps: &Dependencies) -> Result<Layers, tonic::Status> {

@@ -28,12 +28,12 @@ pub(super) fn evicted(signal: &str) {
     EVICTIONS.with([signal]).inc();
 }
 
-/// A pod was ended so that a critical pod has enough of `resource`.
+/// Counts a pod that was preempted so that a critical pod has enough of `resource`.
 pub fn preempted(resource: &str) {
     PREEMPTIONS.with([resource]).inc();
 }
 
-/// How old the measurement of the pods was when one of them was evicted.
+/// Records the age of the pods' usage statistics at the time of an eviction.
 pub(super) fn stats_used(signal: &'static str, age: Duration) {
     STATS_AGES.with([signal]).observe(age.as_secs_f64());
 }

@@ -1,6 +1,6 @@
-//! Notifications of the memory cgroup, which wake the eviction manager before its next look.
+//! Notifications of the memory cgroup, which wake the eviction manager before its next periodic check.
 //!
-//! cgroup v1 signals an eventfd when the usage passes a mark, and when the kernel reclaims. cgroup v2 has no marks: it changes
+//! cgroup v1 signals an eventfd when the usage crosses a threshold, and when the kernel reclaims. cgroup v2 has no thresholds: it changes
 //! `memory.events` when a limit is reached, which is when the kernel starts to drop the cache.
 //!
 //! Upstream: `pkg/kubelet/eviction/threshold_notifier_linux.go`.
@@ -13,14 +13,15 @@ use std::path::Path;
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use tokio::io::unix::AsyncFd;
 
-/// The marks of version 1 divide the node's memory into so many parts. They never move: setting one waits for all CPUs.
+/// The number of equal parts into which the usage thresholds of cgroup v1 divide the node's memory. The thresholds never move, since
+/// setting one waits for all CPUs.
 const MARKS: u64 = 16;
 
-/// Readable when there is news.
+/// A file descriptor that becomes readable when the memory cgroup sends a notification.
 pub(super) struct Notifier(AsyncFd<OwnedFd>);
 
 impl Notifier {
-    /// For cgroup v1, whose root counts all below it.
+    /// Creates a notifier for cgroup v1, on the root cgroup, which accounts for all cgroups below it.
     pub(super) async fn v1(root: &Path, capacity: u64) -> io::Result<Notifier> {
         let root = root.to_owned();
         let register = move || -> io::Result<OwnedFd> {
@@ -38,7 +39,8 @@ impl Notifier {
         Ok(Notifier(node_io::async_fd(events)?))
     }
 
-    /// For cgroup v2. The host's own root has no such file.
+    /// Creates a notifier for cgroup v2 that watches `memory.events` of `root`, or else of `pods`, since the host's own root has no such
+    /// file.
     pub(super) fn v2(root: &Path, pods: &Path) -> io::Result<Notifier> {
         let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
         let watch = |group: &Path| {

@@ -1,4 +1,4 @@
-//! Reads the signals: a few files of the kernel, and `statvfs`. No pod is looked at.
+//! Reads the eviction signals from a few kernel files and `statvfs`, without measuring any pod.
 //!
 //! Upstream: `makeSignalObservations` in `pkg/kubelet/eviction/helpers.go`.
 
@@ -32,7 +32,7 @@ impl Observer {
         }
     }
 
-    /// Asks the runtime, unless it has answered before.
+    /// Asks the runtime for its image filesystem, unless that is already known.
     pub(super) async fn find_image_fs(&mut self) {
         if self.image_fs.is_none()
             && let Ok(Ok(path)) =
@@ -42,7 +42,7 @@ impl Observer {
         }
     }
 
-    /// A path on the filesystem of a disk's signal.
+    /// Returns a path on the filesystem that a disk signal measures.
     pub(super) fn filesystem(&self, signal: Signal) -> &Path {
         match (signal, &self.image_fs) {
             (Signal::ImageFs | Signal::ImageFsInodes, Some(path)) => path,
@@ -56,7 +56,7 @@ impl Observer {
         ["/".to_owned(), cgroups.path(&Cgroup::Pods)].map(|path| Group::new(cgroups, path))
     }
 
-    /// None if the signal has no limit, or cannot be read.
+    /// Reads a signal's capacity and free amount. Returns `None` if the signal has no limit, or cannot be read.
     pub(super) fn observe(&self, signal: Signal) -> Option<Supply> {
         let disk = |part: fn(DiskSpace) -> Usage| {
             let usage = part(DiskSpace::of(self.filesystem(signal)).ok()?);
@@ -104,7 +104,7 @@ fn left(all: u64, used: u64) -> Supply {
     Supply { free, all }
 }
 
-/// Of nested limits, the one that is reached first.
+/// Returns the one among nested limits that is reached first.
 fn scarcest<const N: usize>(limits: [Option<Supply>; N]) -> Option<Supply> {
     limits.into_iter().flatten().reduce(|a, b| Supply {
         free: a.free.min(b.free),

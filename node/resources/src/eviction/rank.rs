@@ -1,4 +1,4 @@
-//! Which pod is evicted for a shortage, and what is said about it. Pure.
+//! Chooses the pod to evict for a shortage, and builds the eviction's message. Pure.
 //!
 //! Upstream: `pkg/kubelet/eviction/helpers.go`.
 
@@ -18,7 +18,7 @@ use super::rules::{Kind, Shortage};
 pub(super) struct Candidate {
     pub(super) pod: Arc<Pod>,
     pub(super) used: u64,
-    /// By name, as far as it is known.
+    /// The usage of each container by name, as far as it is known.
     pub(super) containers: BTreeMap<String, u64>,
 }
 
@@ -32,7 +32,7 @@ impl Candidate {
     }
 }
 
-/// Less than this makes no difference to a node.
+/// Returns the amount of a resource below which usage is negligible for a node.
 pub(super) fn negligible(resource: Resource) -> u64 {
     match resource {
         Resource::Memory | Resource::Disk => 1 << 20,
@@ -40,8 +40,8 @@ pub(super) fn negligible(resource: Resource) -> u64 {
     }
 }
 
-/// Pods that use more than they request go first, then those of lower priority, then who is furthest above the request. Critical
-/// and static pods never go.
+/// Chooses the pod to evict: pods that use more than they request come first, then those of lower priority, then the pod that is furthest
+/// above its request. Critical and static pods are never chosen.
 pub(super) fn victim(shortage: &Shortage, candidates: Vec<Candidate>) -> Option<Candidate> {
     let resource = shortage.signal.resource();
     let is_spared = |candidate: &Candidate| {

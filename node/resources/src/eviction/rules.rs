@@ -1,4 +1,4 @@
-//! Which thresholds are met, since when, and which of them calls for an eviction now. Pure; the clock is an argument.
+//! Tracks which eviction thresholds are met and since when, and which of them calls for an eviction now. Pure; the clock is an argument.
 //!
 //! Upstream: `synchronize` in `pkg/kubelet/eviction/eviction_manager.go`.
 
@@ -10,20 +10,21 @@ use node_core::thresholds::{Amount, Resource, Signal, Supply};
 use super::Pressure;
 use super::trend::{Interval, MAX_INTERVAL, STEADY_INTERVAL, Trend};
 
-/// What a master keeps free, whatever its settings. For the disk it is twice the amount below which the store refuses writes.
+/// The amounts that a master keeps free for its store, regardless of its settings. For the disk it is twice the amount below which the
+/// store refuses writes.
 const STORE_THRESHOLDS: [(Signal, u64); 3] = [
     (Signal::Memory, 50 << 20),
     (Signal::NodeFs, 128 << 20),
     (Signal::NodeFsInodes, 512),
 ];
 
-/// In the order in which they are acted on.
+/// The kind of an eviction threshold. The variants are in the order in which they are acted on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     Hard,
-    /// One of [`STORE_THRESHOLDS`]. It is hard, but spares pods whose end would free next to nothing.
+    /// One of [`STORE_THRESHOLDS`]. It is a hard threshold, but spares pods whose eviction would free almost nothing.
     Store,
-    /// With its grace period.
+    /// A soft threshold with its grace period.
     Soft(Duration),
 }
 
@@ -34,7 +35,7 @@ pub(super) struct Shortage {
     pub(super) kind: Kind,
     pub(super) threshold: u64,
     pub(super) available: u64,
-    /// Half of the threshold will be used up before a pod has ended gracefully.
+    /// Whether half of the threshold will be used up before a pod can terminate gracefully.
     pub(super) is_urgent: bool,
 }
 
@@ -47,7 +48,7 @@ struct Rule {
     supply: Option<Supply>,
     trend: Trend,
     met_since: Option<Instant>,
-    /// It is met, and its grace period is over.
+    /// Whether the threshold is met and its grace period is over.
     is_due: bool,
 }
 
@@ -107,7 +108,7 @@ impl Rules {
         }
     }
 
-    /// Takes in what is free now. What cannot be measured is not short.
+    /// Updates the thresholds with the current free amounts. A signal that cannot be measured counts as not short.
     pub(super) fn update(
         &mut self,
         now: Instant,
@@ -158,7 +159,7 @@ impl Rules {
         self.shortages().find(|shortage| shortage.signal == signal)
     }
 
-    /// When to look again, so that no threshold is passed by much.
+    /// Returns the interval until the next observation, so that no threshold is overshot by much.
     pub(super) fn interval(&self) -> Interval {
         let of_rule = |rule: &Rule| {
             let Supply { free, all } = rule.supply?;

@@ -35,7 +35,7 @@ impl Node {
         }
     }
 
-    /// Whether it is under pressure, and its most pressing shortage, when so much of `signal` is free.
+    /// Observes at `time` that `free` is left of `signal`. Returns whether the node is under pressure, and its most pressing shortage.
     fn at(&mut self, time: Duration, signal: Signal, free: u64) -> (bool, Option<Shortage>) {
         let (now, all) = (self.start + time, 100_000 * MIB);
         let observe = |asked| (asked == signal).then_some(Supply { free, all });
@@ -44,7 +44,8 @@ impl Node {
         (self.rules.is_under_pressure(now), shortage)
     }
 
-    /// Rows of seconds, free MiB, the condition, and the kind of threshold that evicts.
+    /// Checks a sequence of observations. Each row has the seconds, the free MiB, the expected node condition, and the kind of threshold
+    /// that should evict.
     fn goes(mut self, signal: Signal, rows: &[(u64, u64, bool, Option<Kind>)]) {
         for &(seconds, free, is_under_pressure, kind) in rows {
             let (pressure, shortage) = self.at(Duration::from_secs(seconds), signal, free * MIB);
@@ -119,7 +120,7 @@ fn a_master_keeps_space_for_the_store_without_any_threshold() {
 }
 
 #[test]
-fn a_node_at_rest_is_rarely_looked_at() {
+fn node_with_steady_usage_is_observed_rarely() {
     for (free, seconds) in [(20_000, 10), (4196, 4), (101, 1), (50, 1)] {
         let mut node = Node::new(Pressure::Memory, false, |_| {});
         for time in [0, 10] {
@@ -131,9 +132,9 @@ fn a_node_at_rest_is_rarely_looked_at() {
 }
 
 proptest! {
-    /// Whenever it begins, up to the rate that is assumed.
+    /// This holds whenever the leak begins, for any rate up to the assumed rate.
     #[test]
-    fn a_leak_is_found_soon_after_the_threshold(
+    fn memory_leak_is_detected_soon_after_it_crosses_the_threshold(
         free in 1200..50_000u64,
         begins in 0..30_000u64,
         rate in 50..1000u64,
@@ -241,7 +242,7 @@ fn the_message_names_the_containers_above_their_requests() {
     assert_eq!(json!(annotations), expected);
 }
 
-/// MiB in an emptyDir on device 1, and in the layers of two containers on device 2.
+/// Builds a pod's storage from its MiB in an emptyDir on device 1, and in the layers of two containers on device 2.
 fn storage(pod: &Arc<Pod>, [volume, a, b]: [u64; 3]) -> Storage {
     let files = [
         (Owner::Volume("v".into()), 1, volume),
@@ -302,7 +303,7 @@ fn each_limit_of_a_pod_is_enforced() {
 }
 
 #[test]
-fn only_pods_that_are_about_to_fill_the_disk_end_a_wait() {
+fn wait_for_cleanup_ends_early_only_if_pods_are_about_to_fill_the_disk() {
     // The pods' usage in MiB, second by second, and what is free of a threshold of 200 MiB.
     for (usage, free, expected) in [
         ([10, 30, 50], 150, true),

@@ -1,22 +1,22 @@
-//! How fast a signal falls, and what follows from that: when to look again, and whether a pod can be given time to end. Pure.
+//! Tracks how fast an eviction signal falls, to decide when to observe it again and whether a pod can be given time to terminate. Pure.
 //!
-//! The kubelet looks every 10 s, in which one process can fill a small machine.
+//! The kubelet checks every 10 s, in which one process can fill a small machine.
 
 use std::time::{Duration, Instant};
 
 use node_core::thresholds::Resource;
 
-/// The interval far from every threshold, as the kubelet's.
+/// The observation interval when no threshold is near, the same as the kubelet's.
 pub(super) const MAX_INTERVAL: Duration = Duration::from_secs(10);
-/// The shortest interval while nothing falls.
+/// The minimum observation interval while no signal is falling.
 pub(super) const STEADY_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) const MIN_INTERVAL: Duration = Duration::from_millis(50);
-/// A signal falls if it would reach its threshold within so many seconds.
+/// A signal counts as falling if it would reach its threshold within this number of seconds.
 const FALLING_SECONDS: u64 = 60;
-/// What the shortest graceful termination takes, in seconds.
+/// The duration of the shortest graceful termination, in seconds.
 const TERMINATION_SECONDS: u64 = 3;
 
-/// What one pod is assumed to be able to take in a second.
+/// Returns the amount of a resource that one pod is assumed to be able to consume per second.
 fn assumed_rate(resource: Resource) -> u64 {
     match resource {
         Resource::Memory | Resource::Disk => 1 << 30,
@@ -25,12 +25,12 @@ fn assumed_rate(resource: Resource) -> u64 {
     }
 }
 
-/// When to look again.
+/// The range of times at which to observe the signals again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Interval {
-    /// No threshold can be reached before.
+    /// The time before which no threshold can be reached.
     pub(super) earliest: Duration,
-    /// Unless the kernel gives notice.
+    /// The time of the next observation, unless the kernel sends a notification first.
     pub(super) latest: Duration,
 }
 
@@ -50,11 +50,11 @@ impl Interval {
     }
 }
 
-/// The recent course of what is free.
+/// The recent trend of a resource's free amount.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Trend {
     last: Option<(Instant, u64)>,
-    /// Units a second. It halves with each look at which less was taken.
+    /// The consumption rate in units per second. It halves with each observation at which less was consumed.
     rate: u64,
 }
 
@@ -71,7 +71,7 @@ impl Trend {
         self.last = Some((now, free));
     }
 
-    /// For a signal that is `headroom` above its threshold.
+    /// Returns when to observe a signal again that is `headroom` above its threshold.
     pub(super) fn interval(&self, resource: Resource, headroom: u64) -> Interval {
         let fastest = assumed_rate(resource).max(self.rate.saturating_mul(2));
         let seconds = (headroom as f64 / fastest as f64).min(MAX_INTERVAL.as_secs_f64());

@@ -11,9 +11,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::pressure::Pressure;
 use crate::cgroups::Cgroups;
 
-/// Limits from here on are none: version 1 writes the largest number that it has, rounded to pages.
+/// The value from which a cgroup limit means unlimited: cgroup v1 shows its largest number, rounded to pages.
 const UNLIMITED: u64 = 1 << 62;
-/// What a tick of version 1 lasts.
+/// The length of a tick in the CPU accounting of cgroup v1, in nanoseconds.
 const TICK: u64 = 10_000_000;
 
 /// A cgroup, by its path below the root of the tree.
@@ -33,9 +33,9 @@ pub struct CpuStats {
     pub total: u64,
     pub user: u64,
     pub system: u64,
-    /// Microseconds in each period; none without a limit.
+    /// The CPU quota in microseconds per period, or `None` without a limit.
     pub quota: Option<u64>,
-    /// Microseconds.
+    /// The CFS period in microseconds.
     pub period: u64,
     pub shares: u64,
     pub periods: u64,
@@ -47,27 +47,27 @@ pub struct CpuStats {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Memory {
     pub usage: u64,
-    /// Without the files that the kernel can drop at once.
+    /// The memory in use, without the file cache that the kernel can drop at once.
     pub working_set: u64,
     pub rss: u64,
     pub cache: u64,
     pub swap: u64,
-    /// Only with cgroup v2.
+    /// The swap limit, which is known only with cgroup v2.
     pub swap_limit: Option<u64>,
     pub mapped_file: u64,
     pub page_faults: u64,
     pub major_page_faults: u64,
     pub limit: Option<u64>,
-    /// How often the limit was met, and how often a process was killed for it.
+    /// The number of times that the memory limit was hit.
     pub limit_hits: u64,
     pub oom_kills: u64,
     pub max_usage: u64,
 }
 
-/// What went to and came from one disk.
+/// The reads and writes of a cgroup on one disk.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Disk {
-    /// `MAJOR:MINOR`.
+    /// The disk's device number, as `MAJOR:MINOR`.
     pub number: String,
     pub read_bytes: u64,
     pub written_bytes: u64,
@@ -159,7 +159,7 @@ impl Group {
         )
     }
 
-    /// All about memory.
+    /// Returns the cgroup's memory statistics.
     pub fn memory(&self) -> Option<Memory> {
         let read = |file: &str| number(&self.memory.join(file));
         let stat = Flat::read(&self.memory.join("memory.stat")).unwrap_or_default();
@@ -219,13 +219,13 @@ impl Group {
         disks
     }
 
-    /// Threads, and the most that there may be; 0 is no limit.
+    /// Returns the cgroup's number of threads and its thread limit; a limit of 0 means unlimited.
     pub fn threads(&self) -> Option<(u64, u64)> {
         let now = number(&self.pids.join("pids.current"))?;
         Some((now, number(&self.pids.join("pids.max")).unwrap_or(0)))
     }
 
-    /// Waits for `cpu`, `memory` or `io`; none with version 1 of cgroups.
+    /// Returns the pressure stall information for `cpu`, `memory` or `io`; `None` with cgroup v1.
     pub fn pressure(&self, resource: &str) -> Option<Pressure> {
         Pressure::read(&self.cpu.join(format!("{resource}.pressure")))
     }
@@ -290,7 +290,7 @@ impl Flat {
     }
 }
 
-/// `8:0 rbytes=1 wbytes=2 rios=3 wios=4 dbytes=0 dios=0`.
+/// Parses a cgroup v2 line of disk statistics, such as `8:0 rbytes=1 wbytes=2 rios=3 wios=4 dbytes=0 dios=0`.
 fn disk_v2(line: &str) -> Option<Disk> {
     let (number, rest) = line.split_once(' ')?;
     let value = |name: &str| {
@@ -309,7 +309,7 @@ fn disk_v2(line: &str) -> Option<Disk> {
     })
 }
 
-/// `8:0 Read 1`.
+/// Adds a cgroup v1 line of disk statistics, such as `8:0 Read 1`, to `disks`.
 fn add_disk_v1(disks: &mut Vec<Disk>, line: &str, bytes: bool) {
     let mut words = line.split(' ');
     let (Some(number), Some(operation), Some(value)) = (words.next(), words.next(), words.next())

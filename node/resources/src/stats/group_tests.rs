@@ -93,7 +93,7 @@ const V2: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn both_versions_report_the_same() {
+fn cgroup_v1_and_v2_report_the_same_statistics() {
     for (unified, files, shares) in [(false, V1, 102), (true, V2, 80)] {
         let root = tempfile::tempdir().expect("a directory");
         write(root.path(), files);

@@ -4,16 +4,16 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-/// Waits for one resource.
+/// The pressure stall information for one resource.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Pressure {
-    /// While at least one process waited.
+    /// The time in which at least one process was stalled.
     pub some: Stall,
-    /// While all did.
+    /// The time in which all processes were stalled.
     pub full: Stall,
 }
 
-/// A share of the time in percent over some seconds, and all of it in microseconds.
+/// Stall time: its share in percent over the last 10, 60 and 300 seconds, and its total in microseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Stall {
     avg10: f64,
@@ -47,7 +47,7 @@ impl Pressure {
         })
     }
 
-    /// As `/stats/summary` has it: the kernel's own values.
+    /// Returns the kernel's own values in the format of `/stats/summary`.
     pub fn json(&self) -> Value {
         let one = |stall: Stall| json!({"total": stall.total, "avg10": stall.avg10, "avg60": stall.avg60, "avg300": stall.avg300});
         json!({"some": one(self.some), "full": one(self.full)})
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stalls_are_read() {
+    fn pressure_stall_information_is_parsed() {
         let file = tempfile::NamedTempFile::new().expect("a file");
         let text = "some avg10=1.50 avg60=0.00 avg300=0.00 total=2500\nfull avg10=0.00 avg60=0.00 avg300=0.00 total=7\n";
         std::fs::write(file.path(), text).expect("written");

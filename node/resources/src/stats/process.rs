@@ -1,4 +1,5 @@
-//! What one process uses: the agent, and the container runtime. They share a cgroup, so that of neither would tell them apart.
+//! The resource usage of a single process, for the agent and the container runtime. They share a cgroup, so its statistics cannot tell them
+//! apart.
 
 use std::path::Path;
 
@@ -9,7 +10,7 @@ use tokio::net::UnixStream;
 use super::group::Memory;
 use crate::host;
 
-/// What a tick of `/proc` lasts, in nanoseconds.
+/// The length of a clock tick in `/proc`, in nanoseconds.
 const TICK: u64 = 10_000_000;
 
 /// A process by its id.
@@ -21,7 +22,7 @@ impl Process {
         Process(std::process::id())
     }
 
-    /// None if nobody listens, or a process of another PID namespace.
+    /// Returns the process that listens on a Unix socket, or `None` if there is none or it is in another PID namespace.
     pub(super) async fn listening_at(socket: &Path) -> Option<Process> {
         let peer = UnixStream::connect(socket).await.ok()?.peer_cred().ok()?;
         let id = u32::try_from(peer.pid()?).ok()?;
@@ -37,7 +38,7 @@ impl Process {
         Some(numbers.map(|number| field(number).unwrap_or(0)))
     }
 
-    /// In nanoseconds.
+    /// Returns the CPU time of the process in nanoseconds.
     pub(super) fn cpu_time(self) -> Option<u64> {
         self.stat([14, 15])
             .map(|[user, system]| (user + system) * TICK)

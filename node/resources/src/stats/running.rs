@@ -1,6 +1,7 @@
-//! What runs on the node, as the runtime lists it: each pod's name once, each container once, nothing that has ended.
+//! The running pods and containers of the node, from the runtime's lists: each pod name and each container once, and nothing that has
+//! ended.
 //!
-//! The runtime also lists dead containers and the sandboxes of former pods; counted in, they would give series twice.
+//! The runtime also lists dead containers and the sandboxes of former pods, which would cause duplicate metric series.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,11 +21,11 @@ pub struct Pod {
     pub namespace: String,
     pub uid: String,
     pub sandbox: String,
-    /// Nanoseconds since 1970.
+    /// The creation time, in nanoseconds since 1970.
     pub created_at: i64,
     pub host_network: bool,
     pub group: Group,
-    /// By name.
+    /// The pod's running containers, sorted by name.
     pub containers: Vec<Container>,
 }
 
@@ -33,13 +34,13 @@ pub struct Pod {
 pub struct Container {
     pub name: String,
     pub id: String,
-    /// As the pod names it.
+    /// The container's image, as the pod's spec names it.
     pub image: String,
-    /// Nanoseconds since 1970.
+    /// The creation time, in nanoseconds since 1970.
     pub created_at: i64,
 }
 
-/// Asks the runtime.
+/// Lists the pods with running containers from the runtime.
 pub async fn running(provider: &Provider) -> Result<Vec<Pod>, tonic::Status> {
     let cri = &provider.deps.cri;
     let (sandboxes, containers) =
@@ -157,9 +158,9 @@ mod tests {
         }
     }
 
-    /// A container that restarted, an init container that ended, a former pod of the same name.
+    /// The test has a container that restarted, an init container that ended, and a former pod of the same name.
     #[test]
-    fn what_ended_is_left_out_and_nothing_is_there_twice() {
+    fn ended_containers_are_omitted_and_none_is_listed_twice() {
         let known = ["uid-old", "uid-new", "uid-gone"].map(pod);
         let sandboxes = vec![
             sandbox("new", "web-0", 20, true),

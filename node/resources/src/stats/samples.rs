@@ -1,6 +1,6 @@
-//! CPU time as it stood at a few moments that somebody asked: what is used now is what was added since one of them.
+//! Samples of CPU time from recent requests. The current CPU usage is the increase since one of these samples.
 //!
-//! Nothing is counted while nobody asks. Whoever asks after a pause waits for a short first measurement.
+//! Nothing is sampled without a request. A request after a pause waits for a short first measurement.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -9,18 +9,18 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::jiff;
 use parking_lot::Mutex;
 
-/// Over a shorter window the rates would jump; the baseline is the newest sample of at least this age.
+/// The preferred window for CPU rates, which would jump over a shorter one. The baseline is the newest sample of at least this age.
 const PREFERRED_WINDOW: SignedDuration = SignedDuration::from_secs(10);
-/// What was long ago says nothing about now.
+/// The age after which a CPU sample is discarded, since it says nothing about current usage.
 const MAX_SAMPLE_AGE: SignedDuration = SignedDuration::from_secs(60);
 /// How long the first measurement takes; no rate is reported for a shorter window.
 pub(super) const MIN_WINDOW: Duration = Duration::from_secs(1);
-/// Samples that are kept.
+/// The maximum number of CPU samples that are kept.
 const SAMPLES_LIMIT: usize = 16;
 
 /// Nanoseconds of CPU time, by container id; the node's own by [`NODE`].
 pub type Counters = HashMap<String, u64>;
-/// The node as a whole among containers.
+/// The key of the whole node's CPU counter among those of the containers.
 pub const NODE: &str = "";
 /// The system container of all pods together.
 pub const PODS: &str = "pods";
@@ -32,10 +32,10 @@ pub struct Sample {
     pub counters: Counters,
 }
 
-/// What was used over a window, on average.
+/// The average CPU usage over a window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rate {
-    /// Billionths of a processor.
+    /// The CPU usage in billionths of a core.
     pub nanocores: u64,
     pub window: SignedDuration,
 }
@@ -45,7 +45,7 @@ pub struct Rate {
 pub struct Samples(Mutex<VecDeque<Sample>>);
 
 impl Samples {
-    /// What `now` is best measured from.
+    /// Returns the best earlier sample from which to measure the usage at `now`.
     pub(crate) fn baseline(&self, now: Timestamp) -> Option<Sample> {
         let samples = self.0.lock();
         let age = |sample: &&Sample| now.duration_since(sample.at);
@@ -57,7 +57,7 @@ impl Samples {
         preferred.or_else(|| usable.next()).cloned()
     }
 
-    /// Keeps a sample, but not many of one second.
+    /// Stores a sample, unless the previous sample is less than a second old.
     pub(crate) fn keep(&self, sample: Sample) {
         let mut samples = self.0.lock();
         let is_new = samples
@@ -74,8 +74,8 @@ impl Samples {
 }
 
 impl Sample {
-    /// What a container used since `before`, or since it was created (nanoseconds since 1970) if that is later. None is known of
-    /// one that is younger than [`PREFERRED_WINDOW`] and has no sample.
+    /// Returns a container's CPU usage since `before`, or since its creation (`created_at`, in nanoseconds since 1970) if that is later.
+    /// Returns `None` for a container that is younger than [`PREFERRED_WINDOW`] and has no sample.
     pub fn rate(&self, before: &Sample, id: &str, created_at: i64) -> Option<Rate> {
         let now = *self.counters.get(id)?;
         let (since, then) = match before.counters.get(id) {
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_sample_that_is_old_enough_is_measured_from() {
+    fn baseline_is_the_newest_sample_that_is_old_enough() {
         for (kept, now, expect) in [
             (&[][..], 0, None),
             (&[0], 0, None),
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn use_is_what_was_added_in_the_window() {
+    fn cpu_usage_is_the_increase_over_the_window() {
         let created = |seconds: i64| i64::try_from(at(seconds).as_nanosecond()).expect("a time");
         let now = sample(20, 3_000_000_000);
         let rate = |before: Sample, created_at: i64| {

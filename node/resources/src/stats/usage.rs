@@ -15,21 +15,21 @@ use super::volumes::{Size, Volume, volumes};
 use crate::cgroups::Cgroup;
 use crate::host;
 
-/// The pods that run, and how to count what they use.
+/// The running pods, with the sources from which their resource usage is read.
 pub struct Usage {
     pub pods: Vec<Pod>,
     pub node: Group,
     pub all_pods: Group,
-    /// The system containers beside that of all pods, by their names.
+    /// The processes of the system containers other than that of all pods, each with its name.
     pub system: Vec<(&'static str, Process)>,
-    /// What the runtime counts, by container; asked only where it is needed.
+    /// The runtime's statistics by container, which are requested only where they are needed.
     runtime: HashMap<String, cri::ContainerStats>,
-    /// By the pod's uid.
+    /// The volumes of each pod, keyed by pod uid.
     volumes: HashMap<String, Vec<Volume>>,
 }
 
 impl Usage {
-    /// Asks the runtime what runs, and with `disks` how much it has written.
+    /// Lists the running pods from the runtime. With `disks`, also reads their disk usage.
     pub async fn read(provider: &Provider, disks: bool) -> Result<Usage, tonic::Status> {
         let pods = running(provider).await?;
         let is_elsewhere = |pod: &Pod| {
@@ -61,7 +61,7 @@ impl Usage {
         })
     }
 
-    /// Nanoseconds since the container was created.
+    /// Returns the CPU time that a container has used since its creation, in nanoseconds.
     pub fn cpu_time(&self, pod: &Pod, container: &Container) -> Option<u64> {
         let own = pod.group.container(&container.id).cpu_time();
         own.or_else(|| {
@@ -86,7 +86,7 @@ impl Usage {
         })
     }
 
-    /// What the container has written over its image.
+    /// Returns the size of the container's writable layer.
     pub fn written(&self, container: &Container) -> Option<Size> {
         let layer = self.runtime.get(&container.id)?.writable_layer.as_ref()?;
         Some(Size {
@@ -99,7 +99,7 @@ impl Usage {
         self.volumes.get(&pod.uid).map_or(&[], Vec::as_slice)
     }
 
-    /// Nanoseconds since the machine started.
+    /// Returns the CPU time that the node has used since the machine started, in nanoseconds.
     pub fn node_time(&self) -> u64 {
         self.node.cpu_time().unwrap_or_else(host::busy_time)
     }

@@ -1,5 +1,5 @@
-//! Disk usage of pods' volumes and logs. Files are counted one by one, which takes long in large volumes: it goes on in the background, and
-//! what was found counts for a minute.
+//! Disk usage of pods' volumes and logs. Files are counted one by one, which takes long in large volumes, so it runs in the background and
+//! the result is cached for a minute.
 
 use std::collections::{HashMap, HashSet};
 use std::os::unix::fs::MetadataExt;
@@ -17,11 +17,11 @@ use tokio::sync::oneshot;
 use super::Provider;
 use crate::host::Filesystem;
 
-/// How long a size counts, as the kubelet's `volumeStatsAggPeriod`.
+/// How long a measured size is cached, as the kubelet's `volumeStatsAggPeriod`.
 const STATS_TTL: Duration = Duration::from_secs(60);
-/// When a size is forgotten for which nobody asks.
+/// The time after which a cached size that nobody requests is dropped.
 const UNUSED_TTL: Duration = Duration::from_secs(600);
-/// When a directory is counted again whose count has not ended.
+/// The time after which a directory is measured again if its previous measurement has not finished.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How long a request waits for sizes that are being counted.
 const REQUEST_WAIT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -33,10 +33,10 @@ const OF_DRIVERS: [&str; 3] = [
     "kubernetes.io~nfs",
 ];
 
-/// Files below a directory.
+/// The disk usage of the files below a directory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Size {
-    /// On disk.
+    /// The bytes that the files occupy on disk.
     pub bytes: u64,
     pub inodes: u64,
 }
@@ -60,13 +60,13 @@ pub struct Volume {
     pub ephemeral: bool,
     pub path: PathBuf,
     pub disk: Option<Filesystem>,
-    /// None until it has been counted.
+    /// The volume's disk usage, or `None` until it has been measured.
     pub size: Option<Size>,
-    /// What is wrong with it, empty if nothing is; none if that is unknown.
+    /// The message about the volume's condition: empty if it is healthy, and `None` if the condition is unknown.
     pub condition_message: Option<String>,
 }
 
-/// When a directory was counted, and what came of it.
+/// The time at which a directory was measured, and the resulting size.
 type Measurement = (Instant, Option<Size>);
 
 /// Sizes by directory.
@@ -128,7 +128,7 @@ fn by_driver(published: Published) -> Option<Volume> {
     })
 }
 
-/// The volumes in a pod's directory, without their sizes. Those of drivers are not counted file by file.
+/// Lists the volumes in a pod's directory, without their sizes. Volumes whose drivers report usage are not counted file by file.
 pub fn list(pod: &v1::Pod, directory: &Path) -> Vec<Volume> {
     let entries = |path: &Path| std::fs::read_dir(path).into_iter().flatten().flatten();
     let plugins = entries(&directory.join("volumes"));
@@ -180,7 +180,8 @@ impl Sizes {
         }
     }
 
-    /// Those to count now. They are marked, so that nobody else does; what nobody asks for is forgotten.
+    /// Returns the paths that are due to be measured, and marks them so that no other caller measures them too. Drops the cached sizes that
+    /// nobody requests.
     fn due<'a>(&self, paths: impl Iterator<Item = &'a Path>, now: Instant) -> Vec<PathBuf> {
         let mut cache = self.0.lock();
         cache.retain(|_, (at, _)| now.duration_since(*at) < UNUSED_TTL);

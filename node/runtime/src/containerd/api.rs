@@ -14,7 +14,7 @@ use tonic_prost::ProstCodec;
 use crate::containerd::NAMESPACE;
 use crate::cri::{Cri, REQUEST_TIMEOUT};
 
-/// containerd's own limit.
+/// The maximum size of a gRPC message, which is containerd's own limit.
 const MAX_MESSAGE_BYTES: usize = 16 << 20;
 const SNAPSHOT_COMMITTED: i32 = 3;
 const TASK_STOPPED: i32 = 3;
@@ -40,7 +40,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Whether it is an unpacked layer of an image, and not a container's own files or a view.
+    /// Returns whether this snapshot is an unpacked layer of an image, and not a container's own files or a view.
     pub(crate) fn is_layer(&self) -> bool {
         self.kind == SNAPSHOT_COMMITTED
     }
@@ -94,14 +94,14 @@ struct Ingest {
     reference: String,
 }
 
-/// Every list has its items in field 1.
+/// The response of any of containerd's list calls, all of which have their items in field 1.
 #[derive(Clone, PartialEq, Message)]
 struct List {
     #[prost(bytes = "vec", repeated, tag = "1")]
     items: Vec<Vec<u8>>,
 }
 
-/// Every request here is at most two strings.
+/// The request of any containerd call that is used here, each of which has at most two strings.
 #[derive(Clone, PartialEq, Message)]
 struct Arguments {
     #[prost(string, tag = "1")]
@@ -110,7 +110,7 @@ struct Arguments {
     second: String,
 }
 
-/// A client in CRI's namespace.
+/// A client of containerd's API, in the containerd namespace that CRI uses.
 #[derive(Clone)]
 pub struct Api(Channel);
 
@@ -145,7 +145,8 @@ impl Api {
             .await
     }
 
-    /// Drops the partly written blobs whose references begin with `prefix`. The next pull or import would go on from their bytes.
+    /// Drops the partly written blobs whose references begin with `prefix`. Otherwise the next pull or import would resume from their
+    /// bytes.
     pub(crate) async fn abort_ingests(&self, prefix: &str) -> Result<(), Status> {
         let all: Vec<Ingest> = self.call("content.v1.Content/ListStatuses", "", "").await?;
         for ingest in all.iter().filter(|i| i.reference.starts_with(prefix)) {
@@ -162,7 +163,7 @@ impl Api {
         }
     }
 
-    /// The items of all responses. On the wire a unary call is a stream of one message.
+    /// Calls a method of containerd and returns the items of all responses. On the wire, a unary call is a stream of one message.
     async fn call<T: Message + Default>(
         &self,
         method: &str,

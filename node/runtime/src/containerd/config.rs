@@ -16,7 +16,7 @@ use crate::containerd::PAUSE_IMAGE;
 /// The program that containerd starts for each pod.
 pub const SHIM: &str = "containerd-shim-runc-v2";
 pub(super) const CRI_PLUGIN: &str = "io.containerd.grpc.v1.cri";
-/// Where containerd 2 has its settings for images.
+/// The plugin under which containerd 2 has its settings for images.
 pub(super) const IMAGES_PLUGIN: &str = "io.containerd.cri.v1.images";
 /// Where an operator writes `hosts.toml` files by hand.
 pub(super) const HOSTS_DIR: &str = "/etc/containerd/certs.d";
@@ -34,7 +34,7 @@ const CNI_BIN_DIRS: [&str; 4] = [
 ];
 /// Where other CNI providers put their configuration.
 pub const PROVIDER_CONF_DIR: &str = "/etc/cni/net.d";
-/// Where they put their plugins.
+/// The directory in which other CNI providers put their plugins.
 pub const PROVIDER_BIN_DIR: &str = "/opt/cni/bin";
 /// Plugins of containerd that a CRI node has no use for; each costs memory or start time.
 const DISABLED_PLUGINS: [&str; 7] = [
@@ -58,7 +58,7 @@ pub(super) struct Paths {
     pub(super) log: PathBuf,
     pub(super) drop_ins: PathBuf,
     pub(super) cni_conf_dir: PathBuf,
-    /// None: wherever the reference plugins are installed.
+    /// The directory of the CNI plugins. With `None`, it is wherever the reference plugins are installed.
     pub(super) cni_bin_dir: Option<PathBuf>,
 }
 
@@ -92,14 +92,14 @@ impl Paths {
     }
 }
 
-/// What is decided for one run of the agent.
+/// The containerd options that are fixed for one run of the agent.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
     pub runtime: RuntimeConfig,
     pub(crate) systemd_cgroup: bool,
 }
 
-/// What the machine has; see [`machine_facts`].
+/// The programs and capabilities that the machine has; see [`machine_facts`].
 #[derive(Debug, Clone)]
 pub(super) struct MachineFacts {
     /// The containerd program.
@@ -114,7 +114,7 @@ pub(super) struct MachineFacts {
     pub(super) has_selinux: bool,
 }
 
-/// Looks for containerd, the runtimes and the CNI plugins, and at what this process may do.
+/// Locates containerd, the runtimes and the CNI plugins, and reads this process's capabilities.
 pub(super) fn machine_facts(paths: &Paths) -> Result<MachineFacts, ContainerdError> {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     Ok(MachineFacts {
@@ -222,7 +222,7 @@ pub(super) fn base(
     Table::try_from(config).expect("TOML can hold any JSON object without null")
 }
 
-/// Without CRI containerd only runs to be repaired.
+/// Whether containerd is started with its CRI plugin. It runs without CRI only to be repaired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Plugins {
     WithCri,
@@ -264,7 +264,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn machine_and_options_decide() {
+    fn containerd_config_follows_the_machine_and_the_options() {
         let paths = paths("/var/lib/xe\"bec/agent").expect("short path");
         let cri = |facts: &MachineFacts, selinux, snapshotter| {
             let mut options = Options::default();

@@ -14,7 +14,7 @@ use crate::containerd::NAMESPACE;
 /// How much of `ctr`'s error output is passed on.
 const MAX_REASON_BYTES: usize = 500;
 
-/// The variables with which `ctr` and `crictl` use the containerd of an agent. None if it has no socket.
+/// Returns the environment variables with which `ctr` and `crictl` use an agent's containerd, or `None` if that has no socket.
 pub fn client_environment(agent_dir: &Path) -> Option<Vec<(&'static str, OsString)>> {
     let folder = agent_dir.join("containerd").canonicalize().ok()?;
     let socket = Some(folder.join(SOCKET)).filter(|socket| socket.exists())?;
@@ -30,12 +30,12 @@ pub fn client_environment(agent_dir: &Path) -> Option<Vec<(&'static str, OsStrin
     Some(variables)
 }
 
-/// What `ctr` printed. It is killed when the future is dropped.
+/// Runs `ctr` and returns its output. The process is killed when the future is dropped.
 pub async fn ctr(socket: &Path, arguments: &[&str]) -> Result<String, ContainerdError> {
     ctr_with_input(socket, arguments, Stdio::null()).await
 }
 
-/// The same with a standard input.
+/// Runs `ctr` with this standard input, and returns its output.
 pub async fn ctr_with_input(
     socket: &Path,
     arguments: &[&str],

@@ -28,7 +28,7 @@ fn link_at(path: &Path, socket: &Path) {
     let _ = std::os::unix::fs::symlink(socket, path);
 }
 
-/// Removes the link if it is that of the containerd in `folder`.
+/// Removes the link at containerd's usual socket path, if it points to the containerd in `folder`.
 pub(super) fn unlink(folder: &Path) {
     let target = Path::new(PATH).read_link();
     if target.is_ok_and(|target| target.parent().is_some_and(|at| same_file(at, folder))) {
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_free_path_is_taken() {
+    fn default_socket_path_is_linked_only_if_it_is_free() {
         let directory = tempfile::tempdir().expect("a directory");
         let at = |name: &str| directory.path().join(name);
         std::fs::write(at("socket"), "").expect("another's");

@@ -1,6 +1,6 @@
-//! The containerd that should run now: Xebec's configuration, `registries.yaml` and the drop-in files together.
+//! The desired containerd configuration: Xebec's own, `registries.yaml` and the drop-in files together.
 //!
-//! What is wrong in the operator's files is left out and reported, so that it cannot keep containerd from starting.
+//! Invalid parts of the operator's files are left out and reported, so that they cannot keep containerd from starting.
 
 use std::collections::BTreeSet;
 
@@ -17,13 +17,14 @@ pub(super) struct Desired {
     pub(super) facts: MachineFacts,
     pub(super) config: Table,
     pub(super) handlers: BTreeSet<String>,
-    /// The last of the files that are in `config`.
+    /// The last drop-in file that is merged into `config`.
     pub(super) last_drop_in: Option<DropIn>,
     pub(super) fingerprint: Fingerprint,
 }
 
 impl Containerd {
-    /// Also writes the `hosts.toml` files, which need no restart, and reports to the checks of the operator's files.
+    /// Builds containerd's desired configuration. It also writes the `hosts.toml` files, which need no restart, and updates the health
+    /// checks of the operator's files.
     pub(super) fn desired(&self) -> Result<Desired, ContainerdError> {
         let (paths, options) = (&self.paths, &self.options);
         let facts = config::machine_facts(paths)?;

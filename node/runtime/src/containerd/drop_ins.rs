@@ -13,7 +13,7 @@ use super::handlers::{RUNTIMES, SYSTEMD_CGROUP};
 
 /// The drop-in files of the machine's own containerd. Installers of runtimes, such as NVIDIA's, write there.
 pub(super) const MACHINE_FOLDER: &str = "/etc/containerd/conf.d";
-/// Where version 3 of the format has the CRI settings that are not about images.
+/// The plugin under which version 3 of the configuration format has the CRI settings that are not about images.
 const RUNTIME_PLUGIN: &str = "io.containerd.cri.v1.runtime";
 /// The keys of version 3's images plugin that version 2 has in the CRI plugin, and the table that they are in there.
 const IMAGE_KEYS: [(&str, &[&str]); 9] = [
@@ -27,7 +27,7 @@ const IMAGE_KEYS: [(&str, &[&str]); 9] = [
     ("image_pull_with_sync_fs", &[]),
     ("stats_collect_period", &[]),
 ];
-/// What the agent relies on, and the way to change it.
+/// The configuration keys that the agent relies on and that drop-in files may not set, each with advice on what to do instead.
 const RESERVED: [(&[&str], &str); 7] = [
     (&["root"], "use --data-dir"),
     (&["state"], "remove it"),
@@ -44,7 +44,7 @@ const RESERVED: [(&[&str], &str); 7] = [
     ),
 ];
 
-/// Why a drop-in file is left out. It never quotes the file, which may hold passwords.
+/// The reason why a drop-in file is left out. The error never quotes the file, which may hold passwords.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DropInError {
     #[error(transparent)]
@@ -63,7 +63,7 @@ pub(super) enum DropInError {
     Rejected(String),
 }
 
-/// A file with its text.
+/// A containerd drop-in file with its text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct DropIn {
     pub(super) path: PathBuf,
@@ -78,7 +78,7 @@ impl DropIn {
         })
     }
 
-    /// `config` with this file's keys.
+    /// Returns `config` with this file's keys merged in.
     pub(super) fn apply(&self, config: &Table, systemd_cgroup: bool) -> Result<Table, DropInError> {
         let mut merged = config.clone();
         let mut table = self.parse()?;
@@ -101,7 +101,7 @@ impl DropIn {
         }
     }
 
-    /// In the names of version 2.
+    /// Parses the drop-in file, with its keys translated to version 2 of the configuration format.
     fn parse(&self) -> Result<Table, DropInError> {
         let mut table: Table = self.text.parse().map_err(|error: toml::de::Error| {
             let before = self.text.bytes().take(error.span().map_or(0, |s| s.start));
@@ -123,7 +123,8 @@ impl DropIn {
     }
 }
 
-/// Only the runtimes other than runc, with the node's cgroup driver. The rest of such a file describes another containerd.
+/// Extracts from one of the machine's drop-in files only the runtimes other than runc, and gives them the node's cgroup driver. The rest of
+/// such a file describes another containerd.
 fn added_runtimes(mut file: Table, systemd_cgroup: bool) -> Table {
     let mut runtimes = std::mem::take(table_at(&mut file, &RUNTIMES));
     runtimes.remove(handlers::DEFAULT);
@@ -143,7 +144,8 @@ pub(super) fn list(folder: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// Keys that only version 3 has stay where they are, and containerd 2 finds them there.
+/// Translates the plugin settings from version 3 of the format to version 2. Keys that only version 3 has stay where they are, and
+/// containerd 2 finds them there.
 fn translate_version_3(plugins: &mut Table) -> Result<(), DropInError> {
     let mut cri = match plugins.remove(RUNTIME_PLUGIN) {
         None => Table::new(),
@@ -170,7 +172,7 @@ fn get<'a>(table: &'a Table, path: &[&str]) -> Option<&'a Value> {
         .try_fold(table.get(*first)?, |value, key| value.get(*key))
 }
 
-/// Tables are merged; any other value, also a list, replaces the former one.
+/// Merges `from` into `into`. Tables are merged recursively; any other value, including a list, replaces the previous one.
 fn merge(into: &mut Table, from: Table, prefix: &str) -> Result<(), DropInError> {
     for (key, value) in from {
         match (into.get_mut(&key), value) {
@@ -188,19 +190,20 @@ fn merge(into: &mut Table, from: Table, prefix: &str) -> Result<(), DropInError>
     Ok(())
 }
 
-/// Finds the file with which containerd does not start: it is started with one file less each time, until it responds.
+/// The search for the drop-in file that keeps containerd from starting: containerd is started with one file fewer each time, until it
+/// responds.
 #[derive(Debug, Default)]
 pub(super) struct Search {
-    /// Left out for now, the last file first, each with the error of the last start that had it.
+    /// The files that are left out for now, the last file first, each with the error of the last start that included it.
     suspects: Vec<(DropIn, String)>,
-    /// Found once. They get another chance, since containerd may have failed for a passing reason.
+    /// The files that were identified as the cause once. They get another chance, since containerd may have failed for a transient reason.
     warned: Vec<DropIn>,
-    /// Left out until their text changes.
+    /// The files that are left out until their text changes, each with its error.
     rejected: Vec<(DropIn, String)>,
 }
 
 impl Search {
-    /// containerd exited before it responded, with `last` as the last of its files.
+    /// Records that containerd exited before it responded, with `last` as the last of its drop-in files.
     pub(super) fn failed(&mut self, last: Option<&DropIn>, error: String) {
         match last {
             Some(last) => self.suspects.push((last.clone(), error)),
@@ -209,7 +212,7 @@ impl Search {
         }
     }
 
-    /// containerd responds: the file that was left out last is the cause, and the others get another chance.
+    /// Records that containerd responds. The file that was left out last is then the cause, and the others get another chance.
     pub(super) fn started(&mut self) {
         match self.suspects.pop() {
             None => self.warned.clear(),
@@ -251,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn both_versions_add_to_a_section() {
+    fn drop_ins_of_config_versions_2_and_3_merge_into_existing_sections() {
         let second = r#"
             [plugins."io.containerd.grpc.v1.cri"]
             max_concurrent_downloads = 9
@@ -277,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_file_says_why_without_its_values() {
+    fn invalid_drop_in_error_gives_the_reason_without_quoting_values() {
         let cri = format!("[plugins.\"{CRI_PLUGIN}\".containerd]\n");
         let cgroupfs = format!("{cri}runtimes.runc.options.SystemdCgroup = false");
         for (text, expected) in [
@@ -323,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn the_machines_files_only_add_runtimes() {
+    fn drop_ins_of_the_machines_own_containerd_only_add_runtimes() {
         let text = r#"
             [plugins."io.containerd.grpc.v1.cri"]
             sandbox_image = "registry.k8s.io/pause:3.8"

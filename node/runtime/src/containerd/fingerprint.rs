@@ -1,5 +1,5 @@
-//! What a containerd was started from: configuration, programs and environment. The process carries it in an environment variable,
-//! so any later agent can ask the kernel whether it is outdated.
+//! A fingerprint of what a containerd was started from: configuration, programs and environment. The process carries it in an environment
+//! variable, so any later agent can read it from the kernel and tell whether containerd is outdated.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -21,12 +21,12 @@ const REGISTRY_VARIABLES: [&str; 8] = [
     "SSL_CERT_DIR",
 ];
 
-/// `PART=HASH` for each part, with commas between them. The default one is outdated in every part.
+/// A containerd's fingerprint: `PART=HASH` for each part, separated by commas. The default value is outdated in every part.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Fingerprint(pub(super) String);
 
 impl Fingerprint {
-    /// Of a containerd that would be started now.
+    /// Returns the fingerprint of a containerd that would be started now.
     pub(super) fn desired(config: &str, facts: &MachineFacts) -> Fingerprint {
         let environment = REGISTRY_VARIABLES.map(std::env::var_os);
         Fingerprint::of_parts([
@@ -43,7 +43,7 @@ impl Fingerprint {
         Fingerprint(parts.join(","))
     }
 
-    /// Of a running containerd.
+    /// Reads the fingerprint of a running containerd.
     pub(super) fn of_process(pid: i32) -> Fingerprint {
         let environment = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         let environment = String::from_utf8_lossy(&environment);
@@ -52,7 +52,7 @@ impl Fingerprint {
         Fingerprint(value.unwrap_or_default().to_owned())
     }
 
-    /// The names of the parts that `running` has otherwise.
+    /// Returns the names of the parts in which `running` differs from this fingerprint.
     pub(super) fn changes_since(&self, running: &Fingerprint) -> Vec<&str> {
         let is_new = |part: &&str| !running.0.split(',').any(|old| old == *part);
         let changed = self.0.split(',').filter(is_new);
@@ -60,7 +60,8 @@ impl Fingerprint {
     }
 }
 
-/// Packages keep a file's old time of modification, and a file that is overwritten keeps its inode; one of these changes in any case.
+/// Returns a text that changes whenever a program is replaced: its path, inode, size and modification time. Packages keep a file's old
+/// modification time, and an overwritten file keeps its inode, but one of these changes in any case.
 fn identity(program: &Path) -> String {
     let file = std::fs::metadata(program).ok();
     let file = file.map(|file| (file.ino(), file.size(), file.mtime(), file.mtime_nsec()));
@@ -72,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_are_named() {
+    fn fingerprint_comparison_names_the_changed_parts() {
         let of = |a: &str, b: &str| Fingerprint::of_parts([("a", a.into()), ("b", b.into())]);
         for (running, changes) in [
             (of("1", "2"), ""),

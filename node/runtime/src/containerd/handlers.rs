@@ -13,12 +13,13 @@ pub(super) const DEFAULT: &str = "runc";
 /// The shim of all runtimes that have runc's command line.
 const RUNC_SHIM: &str = "io.containerd.runc.v2";
 const KATA_SHIM: &str = "io.containerd.kata.v2";
-/// Where NVIDIA's GPU operator installs its runtime. It comes before the host's, which does not know the operator's driver.
+/// The directory in which NVIDIA's GPU operator installs its runtime. It takes precedence over the host's runtime, which does not know the
+/// operator's driver.
 const NVIDIA_TOOLKIT: &str = "/usr/local/nvidia/toolkit";
 pub(super) const RUNTIMES: [&str; 4] = ["plugins", CRI_PLUGIN, "containerd", "runtimes"];
 pub(super) const SYSTEMD_CGROUP: &str = "SystemdCgroup";
 
-/// Name, program and containerd's `runtime_type`.
+/// The known runtime handlers, each with its name, its program and containerd's `runtime_type`.
 const KNOWN: [(&str, &str, &str); 5] = [
     (DEFAULT, "runc", RUNC_SHIM),
     ("crun", "crun", RUNC_SHIM),
@@ -38,7 +39,7 @@ pub(super) struct Handler {
     runtime_type: &'static str,
 }
 
-/// Those that are installed, among which runc must be.
+/// Returns the runtime handlers that are installed. It is an error if runc is not among them.
 pub(super) fn installed() -> Result<Vec<Handler>, ContainerdError> {
     let handlers = found(|program| {
         let in_toolkit = Some(Path::new(NVIDIA_TOOLKIT).join(program));
@@ -93,7 +94,7 @@ pub(super) fn names(config: &mut Table) -> BTreeSet<String> {
     table_at(config, &RUNTIMES).keys().cloned().collect()
 }
 
-/// Gives the node's cgroup driver to all handlers that have the option. False if one of them names the other driver.
+/// Sets the node's cgroup driver on all handlers that have the option. Returns false if one of them names the other driver.
 pub(super) fn set_cgroup_driver(config: &mut Table, systemd: bool) -> bool {
     let mut all_agree = true;
     for (_, runtime) in table_at(config, &RUNTIMES) {
@@ -108,7 +109,7 @@ pub(super) fn set_cgroup_driver(config: &mut Table, systemd: bool) -> bool {
     all_agree
 }
 
-/// gVisor's shim takes the systemd driver only from a file of its own, which is written to `file`.
+/// Configures gVisor to use the systemd cgroup driver. Its shim reads that setting only from a file of its own, which is written to `file`.
 pub(super) fn use_systemd_in_runsc(config: &mut Table, file: &Path) -> std::io::Result<()> {
     const TEXT: &str = "[runsc_config]\nsystemd-cgroup = \"true\"\n";
     let Some(Value::Table(runsc)) = table_at(config, &RUNTIMES).get_mut("runsc") else {

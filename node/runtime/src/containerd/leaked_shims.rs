@@ -18,22 +18,22 @@ use crate::containerd::NAMESPACE;
 use crate::cri::Cri;
 
 const PERIOD: Duration = Duration::from_secs(300);
-/// A shim must be without a container twice, this far apart: one that is exiting is not leaked.
+/// The delay between the two checks in which a shim must have no container to count as leaked, since a shim that is exiting is not leaked.
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(15);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Each shim listens there, under a hash of its arguments.
+/// The directory of the shims' sockets, each of which is named by a hash of the shim's arguments.
 const SHIM_SOCKETS: &str = "/run/containerd/s";
 
 #[derive(Debug, PartialEq, Eq)]
 struct Shim {
     pid: Pid,
-    /// The id of its sandbox.
+    /// The id of the shim's sandbox.
     id: String,
-    /// The socket of its containerd.
+    /// The socket of the containerd that started the shim.
     address: String,
 }
 
-/// Never returns.
+/// Periodically kills the shims that serve no container. Never returns.
 pub(crate) async fn sweep_shims(cri: Cri) {
     let mut suspects = Vec::new();
     loop {
@@ -55,7 +55,8 @@ pub(crate) async fn sweep_shims(cri: Cri) {
     }
 }
 
-/// Processes are listed first: containerd records a container before it starts the shim.
+/// Returns the shims that serve no container. The processes are listed first, because containerd records a container before it starts the
+/// shim.
 async fn unused_shims(cri: &Cri) -> Result<Vec<Shim>, Status> {
     let socket = cri.socket().to_owned();
     let listed = tokio::task::spawn_blocking(move || shims_of(&socket)).await;
@@ -143,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_shims_of_pods_count() {
+    fn only_shims_of_pods_are_considered_for_the_sweep() {
         let id = "a".repeat(64);
         let counts = |program: &str, namespace: &str, id: &str| {
             let words = [

@@ -7,11 +7,11 @@ use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// A log larger than this many bytes is moved aside.
+/// The size in bytes above which containerd's log is rotated.
 const MAX_BYTES: u64 = 10 * 1024 * 1024;
 /// How much of the log's end is searched for a fatal error.
 const TAIL_BYTES: u64 = 16 * 1024;
-/// Other threads may log a few more.
+/// The number of final log lines that are searched for a fatal error, since other threads may log a few lines after it.
 const FATAL_WITHIN_LINES: usize = 10;
 
 /// Opens the log for appending, which makes truncating it safe while containerd writes.
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_log_is_moved_aside_and_errors_are_found() {
+    fn large_containerd_log_is_rotated_and_fatal_errors_are_found() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("containerd.log");
         rotate_above(&path, 10).expect("a missing log is fine");

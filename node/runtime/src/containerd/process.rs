@@ -59,7 +59,7 @@ pub(super) fn spawn(
     Process::of(pid).map_err(cannot_start())
 }
 
-/// Xebec disables them for itself, which containerd and every container would inherit.
+/// Runs `spawn` with transparent huge pages enabled. Xebec disables them for itself, and containerd and every container would inherit that.
 fn with_transparent_huge_pages<T>(spawn: impl FnOnce() -> T) -> T {
     // Where this is not allowed, they were not disabled either.
     let _ = prctl::set_thp_disable(false);

@@ -143,7 +143,7 @@ async fn exec(cri: &Cri, pod: &Pod, command: &str) -> String {
     out.into_owned()
 }
 
-/// What resizing and debugging a pod ask of the runtime.
+/// Exercises the runtime calls that resizing and debugging a pod need.
 async fn change(cri: &Cri, pod: &Pod, logs: &Path) {
     let resources = cri::LinuxContainerResources {
         memory_limit_in_bytes: 96 << 20,
@@ -274,7 +274,7 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     );
 }
 
-/// An archive that comes by a hard link, which inotify does not report as written.
+/// Imports an image archive that arrives by a hard link, which inotify does not report as written.
 async fn import(agent: &Agent) {
     let archive = agent.dir.join("example.tar");
     let built = Command::new(script()).arg(&archive).status();
@@ -350,7 +350,7 @@ async fn survive(agent: Agent, pods: &[Pod]) -> Agent {
     agent
 }
 
-/// What a full disk does: containerd cannot write a container's status at its start, so CRI leaves the container out.
+/// Simulates a full disk: containerd cannot write a container's status at its start, so CRI leaves the container out.
 async fn lose_containers(agent_dir: PathBuf) {
     let agent = Agent::start(&agent_dir).await;
     import(&agent).await;
@@ -503,7 +503,7 @@ fn containers_that_containerd_cannot_load_block_nothing() {
 }
 
 #[test]
-fn the_disk_decides_the_snapshotter() {
+fn snapshotter_is_chosen_by_the_file_system() {
     if let Some(reason) = missing(&["mount"]) {
         testbed_core::skip::because(reason);
         return;

@@ -13,15 +13,15 @@ use super::api::{Api, Container};
 use super::{ContainerdError, ctr};
 use crate::cri::Cri;
 
-/// On every container and sandbox that CRI has created.
+/// The label on every container and sandbox that CRI has created.
 const CRI_LABEL: &str = "io.cri-containerd.kind";
-/// CRI's own records, as JSON.
+/// The names of the container extensions in which CRI keeps its own records, as JSON.
 const CRI_EXTENSIONS: [&str; 2] = [
     "io.cri-containerd.container.metadata",
     "io.cri-containerd.sandbox.metadata",
 ];
 
-/// The ids of CRI's containers and sandboxes that it does not list.
+/// Returns the ids of the containers and sandboxes that CRI has created but does not list.
 pub(super) async fn unlisted(cri: &Cri) -> Result<Vec<String>, Status> {
     let mut listed: HashSet<String> = HashSet::new();
     listed.extend(cri.list_sandboxes(&[]).await?.into_iter().map(|s| s.id));
@@ -44,7 +44,7 @@ pub(super) fn is_name_conflict(error: &str) -> bool {
     error.contains("failed to reserve")
 }
 
-/// The ids of all but the newest of each name: the agent has only ever seen that one.
+/// Returns the ids of all but the newest container of each name. The agent has only ever seen the newest.
 pub(super) fn duplicates(mut containers: Vec<Container>) -> Vec<String> {
     containers.sort_by_key(|c| std::cmp::Reverse(c.created_at));
     let mut names = HashSet::new();
@@ -75,7 +75,7 @@ fn has_leaked_task(removal: &Status) -> bool {
     removal.message().contains("cannot delete running task")
 }
 
-/// Kills and deletes a container's task, if it has one. If the task stays, the container's removal says so.
+/// Kills and deletes a container's task, if it has one. If that fails, the container's removal reports the error.
 async fn delete_task(socket: &Path, id: &str) {
     if let Err(error) = ctr(socket, &["tasks", "delete", "--force", id]).await {
         tracing::debug!(id, %error, "failed to delete a container's task");
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_of_each_name_stays() {
+    fn duplicate_removal_keeps_the_newest_container_of_each_name() {
         let container = |(id, name, seconds): (&str, &str, i64)| {
             let value = format!(r#"{{"Version":"v1","Metadata":{{"Name":"{name}"}}}}"#).into();
             let record = (CRI_EXTENSIONS[0].to_owned(), Any { value });

@@ -25,7 +25,7 @@ use crate::private_yaml::YamlError;
 pub(super) use rewrite::Rewriter;
 
 const DEFAULT_FILE: &str = "/etc/xebec/registries.yaml";
-/// Stands for all registries that have no entry of their own.
+/// The name in `registries.yaml` that stands for all registries without an entry of their own.
 const WILDCARD: &str = "*";
 const DOCKER_HUB: &str = "docker.io";
 /// The host that containerd asks for Docker Hub's images.
@@ -38,7 +38,7 @@ type Unknown = BTreeMap<String, IgnoredAny>;
 struct File {
     mirrors: Option<BTreeMap<String, Option<Mirror>>>,
     configs: Option<BTreeMap<String, Option<Config>>>,
-    /// k3s' type has this key, so programs write it. k3s does not use it.
+    /// The key `auths`, which k3s does not use. Programs write it because k3s' type has it.
     auths: Option<Unknown>,
     #[serde(flatten)]
     unknown: Unknown,
@@ -147,7 +147,7 @@ fn api_host(host: &str) -> &str {
     }
 }
 
-/// What is wrong with the file, or with one entry, which is then left out.
+/// An error in `registries.yaml`, or in one of its entries, which is then left out.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RegistryError {
     #[error("{0}")]
@@ -172,10 +172,10 @@ pub(super) enum RegistryError {
     TlsFile { host: String, path: String },
 }
 
-/// What the file means for containerd.
+/// The containerd settings that `registries.yaml` translates to.
 #[derive(Default)]
 pub(super) struct Registries {
-    /// That of the version in effect.
+    /// The text of the version of `registries.yaml` that is in effect.
     text: String,
     /// The text of `hosts.toml`, by the name of its folder.
     hosts: BTreeMap<String, String>,
@@ -185,16 +185,16 @@ pub(super) struct Registries {
     warnings: Vec<String>,
 }
 
-/// What is wrong with a `registries.yaml`. Each text begins with the file's name.
+/// The problems found in a `registries.yaml`. Each text begins with the file's name.
 #[derive(Debug, Default)]
 pub struct RegistryFindings {
-    /// The file cannot be used.
+    /// The errors that make the file unusable.
     pub errors: Vec<String>,
-    /// A key has no effect, or an entry cannot be used. As in k3s, the rest takes effect.
+    /// The warnings about keys that have no effect, or entries that cannot be used. As in k3s, the rest takes effect.
     pub warnings: Vec<String>,
 }
 
-/// Reads the file as a start does, and writes nothing. It needs a Tokio runtime.
+/// Checks `registries.yaml` as a start of the agent does, without writing anything. It needs a Tokio runtime.
 pub fn check_registries(named: Option<&Path>) -> RegistryFindings {
     let read = Registries::read(named, &Rewriter::default());
     let (errors, warnings) = match read {
@@ -211,7 +211,7 @@ pub fn check_registries(named: Option<&Path>) -> RegistryFindings {
     }
 }
 
-/// The operator's file.
+/// Returns the path of the operator's `registries.yaml`: `named`, or else the default.
 pub(super) fn file(named: Option<&Path>) -> &Path {
     named.unwrap_or(Path::new(DEFAULT_FILE))
 }
@@ -220,7 +220,8 @@ fn hosts_dir(paths: &Paths) -> PathBuf {
     paths.config.with_file_name("certs.d")
 }
 
-/// A mistake in the file must not send a node past its mirrors.
+/// Returns the path of the copy of the last valid `registries.yaml`. It is kept so that a mistake in the file does not make a node bypass
+/// its mirrors.
 fn last_valid(paths: &Paths) -> PathBuf {
     paths.config.with_file_name("last-valid-registries.yaml")
 }
@@ -299,7 +300,7 @@ impl Registries {
         }
     }
 
-    /// Writes the files that differ. containerd reads them at each pull.
+    /// Writes the `hosts.toml` files that differ. containerd reads them at each pull.
     pub(super) fn write(&self, paths: &Paths) -> io::Result<()> {
         let written = merge::write(&self.hosts, Path::new(HOSTS_DIR), &hosts_dir(paths));
         written.and(write_if_changed(&last_valid(paths), &self.text))

@@ -12,14 +12,15 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 const FILES: u64 = 64;
 const FILE_BYTES: u64 = 64 << 10;
-/// Whatever fills the disk may take a piece before containerd does; then there is another.
+/// The number of files of the disk reserve that are released at once. Whatever fills the disk may take the space before containerd does, so
+/// the reserve is released in several pieces.
 const FILES_PER_PIECE: usize = 4;
 
 #[derive(Debug, Clone)]
 pub(super) struct Reserve(pub(super) PathBuf);
 
 impl Reserve {
-    /// Whether the disk has space for the reserve so many times.
+    /// Returns whether the disk has space for `times` the size of the reserve.
     fn fits(&self, times: u64) -> bool {
         let Ok(disk) = DiskSpace::of(self.0.parent().unwrap_or(Path::new("/"))) else {
             return true;
@@ -36,7 +37,7 @@ impl Reserve {
         self.0.join(number.to_string())
     }
 
-    /// Takes what is missing, unless the disk is nearly full.
+    /// Creates the missing files of the reserve, unless the disk is nearly full.
     pub(super) fn fill(&self) -> io::Result<()> {
         // The last to be made, and the first to be released.
         if self.file(FILES - 1).exists() || !self.fits(4) {

@@ -9,12 +9,12 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 const OVERLAYFS: &str = "overlayfs";
-/// It copies an image for each container, and works on every file system.
+/// The `native` snapshotter, which copies an image for each container and works on every file system.
 const NATIVE: &str = "native";
-/// In containerd's root, so that it goes with the snapshots.
+/// The file that records the chosen snapshotter. It is in containerd's root, so that it is removed with the snapshots.
 const RECORD: &str = "xebec-snapshotter";
 
-/// `root` is containerd's.
+/// Chooses the snapshotter: `named`, else the one used so far, else the best that the disk supports. `root` is containerd's root directory.
 pub(super) fn choose(root: &Path, named: Option<&str>) -> String {
     let recorded = recorded(root);
     let chosen = named.or(recorded.as_deref());
@@ -61,7 +61,8 @@ fn detect(root: &Path) -> Option<&'static str> {
     }
 }
 
-/// The kernel takes no upper layer on overlayfs, NFS, or ZFS before 2.2. None if the attempt fails for another reason.
+/// Returns whether an overlay can be mounted in `probe`; the kernel accepts no upper layer on overlayfs, NFS, or ZFS before 2.2. Returns
+/// `None` if the attempt fails for another reason.
 fn can_mount_overlay(probe: &Path) -> Option<bool> {
     let [lower, upper, work, merged] = ["lower", "upper", "work", "merged"].map(|n| probe.join(n));
     // An agent may have been killed while it was mounted.

@@ -22,12 +22,12 @@ use super::{ContainerdError, default_socket};
 
 const PARENT: &str = "/run/xebec";
 const LEGACY_DIR: &str = "containerd/state";
-/// One directory for each container with a process.
+/// The path below the state directory that has one bundle directory for each container with a process.
 const BUNDLES: &str = "io.containerd.runtime.v2.task/k8s.io";
-/// runc has its own state under each container's id.
+/// The directory in which runc keeps its own state, under each container's id.
 pub(super) const RUNC_STATE: &str = "/run/containerd/runc/k8s.io";
 
-/// The path under `/run` and the legacy one. Each agent's directory has its own, however its path is spelled.
+/// Returns containerd's state directory under `/run`, and the legacy one. Each agent directory has its own, however its path is spelled.
 pub(super) fn state_paths(agent_dir: &Path) -> (PathBuf, PathBuf) {
     let real = agent_dir.canonicalize();
     let real = real.as_deref().unwrap_or(agent_dir);
@@ -41,7 +41,7 @@ pub fn volatile_dir(agent_dir: &Path) -> PathBuf {
     state_paths(agent_dir).0
 }
 
-/// Makes the directory ready for a containerd that is about to start, and says which it is.
+/// Prepares the state directory for a containerd that is about to start, and returns its path.
 pub(super) fn prepare(paths: &Paths) -> Result<&Path, ContainerdError> {
     let (state, former) = (paths.state.as_path(), paths.former_state.as_path());
     if same_file(state, former) {
@@ -71,7 +71,7 @@ fn expose_at_legacy_path(state: &Path, former: &Path) -> io::Result<()> {
     Ok(mount(Some(state), former, none, MsFlags::MS_BIND, none)?)
 }
 
-/// A shim works in the bundle of its sandbox.
+/// Returns whether any shim still uses the state directory. A shim's working directory is the bundle of its sandbox.
 fn has_shims(state: &Path) -> bool {
     let Ok(state) = state.canonicalize() else {
         return false;
@@ -99,7 +99,7 @@ fn clear(state: &Path) -> io::Result<()> {
     remove_tree(&state)
 }
 
-/// containerd 1 has the address in a file of its own, containerd 2 in a JSON object.
+/// Returns the socket path of a bundle's shim. containerd 1 stores the address in a file of its own, and containerd 2 in a JSON object.
 fn shim_socket(bundle: &Path) -> Option<PathBuf> {
     let read = |file| std::fs::read_to_string(bundle.join(file)).ok();
     let text = read("address").or_else(|| read("bootstrap.json"))?;

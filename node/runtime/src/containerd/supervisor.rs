@@ -24,13 +24,13 @@ use crate::cri::{Cri, Hold};
 const FIRST_DELAY: Duration = Duration::from_millis(200);
 /// The longest delay before a restart.
 const MAX_DELAY: Duration = Duration::from_secs(5);
-/// A containerd that has lived this long starts again with the first delay.
+/// The uptime after which containerd's restart backoff is reset.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
-/// How often containerd is probed, and its disk is looked at.
+/// How often containerd is probed, and its disk is checked.
 pub(crate) const PROBE_PERIOD: Duration = Duration::from_secs(2);
-/// How often its programs and the operator's files are looked at while nothing changes.
+/// How often containerd's programs and the operator's files are checked while nothing changes.
 const UPDATE_PERIOD: Duration = Duration::from_secs(7);
-/// A probe that takes longer fails.
+/// The timeout of a probe of containerd.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a containerd that is starting is probed.
 const STARTING_PERIOD: Duration = Duration::from_millis(100);
@@ -39,9 +39,9 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Why a containerd that still runs must end.
 enum Restart {
-    /// The parts that have changed.
+    /// containerd is outdated; the text names the parts that have changed.
     Outdated(String),
-    /// It could not load all its containers.
+    /// containerd could not load all its containers.
     Reload,
     Hung,
 }
@@ -56,7 +56,7 @@ fn hang_timeout(has_responded: bool, is_stopped: bool) -> Duration {
 }
 
 impl Containerd {
-    /// Never returns. containerd keeps running when the future is dropped.
+    /// Keeps containerd running, and restarts it when necessary. Never returns; containerd keeps running when the future is dropped.
     pub async fn run(&self) {
         let (mut backoff, mut is_reload) = (Backoff::new(FIRST_DELAY, MAX_DELAY), false);
         loop {
@@ -78,7 +78,7 @@ impl Containerd {
         }
     }
 
-    /// The life of one containerd process.
+    /// Supervises one containerd process until it exits or must be restarted.
     async fn run_once(&self, is_reload: bool) -> Result<Restart, ContainerdError> {
         self.cri.gate().hold(Hold::Containers);
         self.has_responded.store(false, Relaxed);
@@ -125,7 +125,7 @@ impl Containerd {
         Ok(restart)
     }
 
-    /// The containerd of an earlier run of the agent.
+    /// Returns the running containerd of an earlier run of the agent, if there is one.
     async fn attach(&self) -> Option<Process> {
         if let Some(process) = Process::attached(&self.paths.socket).await {
             tracing::info!(pid = process.pid(), "attached to the running containerd");
@@ -197,7 +197,7 @@ impl Containerd {
         }
     }
 
-    /// Returns what has changed, once another containerd should and can replace the running one.
+    /// Waits until a new containerd should and can replace the running one, and returns what has changed.
     async fn until_outdated(&self, running: &Fingerprint) -> String {
         // While a package is being installed its files change one after the other: they must stay the same for one period.
         let mut last = None;
@@ -249,7 +249,8 @@ impl Containerd {
         Ok(Some(changes))
     }
 
-    /// Lets containers be created once CRI lists all that exist. Returns if only a restart can load the others.
+    /// Allows containers to be created once CRI lists all existing containers. Returns if only a restart of containerd can load the missing
+    /// ones.
     async fn until_reload(&self, is_reload: bool) {
         let mut was_unlisted = false;
         loop {
@@ -281,7 +282,7 @@ impl Containerd {
         std::future::pending().await
     }
 
-    /// Bounds the log, and keeps or releases the reserve.
+    /// Rotates containerd's log, and fills or releases its disk reserve. Never returns.
     async fn maintain_disk(&self) -> Infallible {
         loop {
             if !self.reserve.disk_is_full() {

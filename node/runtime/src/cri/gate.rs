@@ -8,23 +8,24 @@ use std::time::Duration;
 use tokio::sync::{RwLock, RwLockReadGuard, watch};
 use tonic::Status;
 
-/// How long a creation waits before it fails with the reason.
+/// How long the creation of a sandbox or container waits at the gate before it fails with the reason.
 const CREATE_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Why nothing may be created.
+/// A reason why no sandbox or container may be created yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Hold {
-    /// CRI may not list all containers yet: one would be created twice.
+    /// CRI may not list all containers yet, so a container could be created twice.
     Containers,
     /// Layers may be damaged, or the pause image missing.
     Images,
 }
 
-/// Clones share their state. It is open at first.
+/// The gate that delays the creation of sandboxes and containers while the runtime is not fit for it. It starts open, and clones share
+/// their state.
 #[derive(Debug, Clone, Default)]
 pub struct Gate {
     holds: watch::Sender<BTreeSet<Hold>>,
-    /// Read by every creation of a sandbox.
+    /// A lock that every creation of a sandbox holds for reading.
     sandboxes: Arc<RwLock<()>>,
 }
 
@@ -37,12 +38,12 @@ impl Gate {
         self.holds.send_if_modified(|holds| holds.remove(&hold));
     }
 
-    /// Whether what CRI does not list is really gone.
+    /// Returns whether CRI's lists are complete, so that a container that it does not list is really gone.
     pub fn lists_are_complete(&self) -> bool {
         !self.holds.borrow().contains(&Hold::Containers)
     }
 
-    /// Whether a sandbox is being created: it has its address before CRI lists it.
+    /// Returns whether a sandbox is being created. Such a sandbox has its address before CRI lists it.
     pub(crate) fn is_creating_sandbox(&self) -> bool {
         self.sandboxes.try_write().is_err()
     }

@@ -7,7 +7,7 @@ use k8s_cri::v1 as cri;
 use super::{Cri, REQUEST_TIMEOUT, Result, ignore_not_found, timed};
 
 impl Cri {
-    /// An image that is gone already is no error.
+    /// Removes an image. It is not an error if the image is already gone.
     pub(crate) async fn remove_image(&self, id: &str) -> Result<()> {
         let image = Some(cri::ImageSpec {
             image: id.into(),

@@ -8,25 +8,25 @@ use std::sync::Arc;
 use k8s_cri::v1 as cri;
 use parking_lot::RwLock;
 
-/// What one of the runtime's handlers can do.
+/// The features of one of the runtime's handlers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct HandlerFeatures {
-    /// Gives pods user ids of their own.
+    /// Whether the handler supports user namespaces for pods.
     pub user_namespaces: bool,
-    /// Makes what is mounted below a read-only volume read-only, too.
+    /// Whether the handler supports recursive read-only mounts.
     pub recursive_read_only: bool,
 }
 
-/// What the runtime reports. One that predates these CRI fields has no features.
+/// The optional features that the runtime reports. A runtime that predates these CRI fields has none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RuntimeFeatures {
-    /// By the name that RuntimeClasses use; the runtime's own choice is the empty name.
+    /// The features of each handler, keyed by the name that RuntimeClasses use. The default handler has the empty name.
     pub handlers: BTreeMap<String, HandlerFeatures>,
-    /// Whether groups of the image can be left out; None if it does not say.
+    /// Whether the runtime supports `supplementalGroupsPolicy`, which can leave out the image's groups; `None` if it does not report that.
     pub supplemental_groups_policy: Option<bool>,
 }
 
-/// The latest report, shared with the pod workers.
+/// The runtime's latest reported features, shared with the pod workers.
 pub type SharedFeatures = Arc<RwLock<RuntimeFeatures>>;
 
 impl RuntimeFeatures {

@@ -15,7 +15,7 @@ pub(crate) fn deadline_exceeded() -> Status {
     Status::deadline_exceeded("context deadline exceeded")
 }
 
-/// The server may still be working on the call.
+/// Returns the `Unavailable` error for a connection that broke during a call. The server may still be working on the call.
 pub(crate) fn connection_broken(cause: &Status) -> Status {
     Status::unavailable(format!("error reading from server: {}", cause.message()))
 }

@@ -9,7 +9,8 @@ use crate::cri::Cri;
 use crate::{cri, logs};
 
 impl Collector {
-    /// Only once the API has a pod's final status: until then its containers are the only record of how they ended.
+    /// Removes the containers and sandboxes of finished pods, but only once the API has a pod's final status. Until then its containers are
+    /// the only record of how they ended.
     pub(super) async fn remove_finished_pods(&self) -> cri::Result<()> {
         let (all, active) = (self.pods.list(), self.pods.active());
         let mut outcome = Ok(());

@@ -34,7 +34,7 @@ pub(super) enum Error {
 }
 
 impl Error {
-    /// Of its Event.
+    /// Returns the reason of the Event for this error.
     pub(super) fn reason(&self) -> &'static str {
         match self {
             Self::Insufficient { .. } => "FreeDiskSpaceFailed",
@@ -43,7 +43,7 @@ impl Error {
     }
 }
 
-/// Images go by the thresholds of this filesystem.
+/// The filesystem whose usage is compared with the thresholds of image garbage collection.
 pub(super) struct Filesystem(PathBuf);
 
 impl Filesystem {
@@ -57,7 +57,7 @@ impl Filesystem {
 }
 
 impl Collector {
-    /// One periodic round.
+    /// Runs one round of periodic image garbage collection.
     pub(super) async fn collect_images(&self) -> Result<(), Error> {
         let path = self.deps.cri.image_filesystem().await?;
         let path = path.unwrap_or_else(|| self.deps.config.data_dir.clone());
@@ -67,7 +67,7 @@ impl Collector {
         self.free_images(Some(&filesystem)).await
     }
 
-    /// Without a filesystem to watch, all images go that may.
+    /// Deletes unused images until `filesystem` has enough space. Without a filesystem, all images that may be deleted are deleted.
     pub(super) async fn free_images(&self, filesystem: Option<&Filesystem>) -> Result<(), Error> {
         let (cri, config) = (&self.deps.cri, &self.deps.config.kubelet);
         let mut usage = self.images.lock().await;

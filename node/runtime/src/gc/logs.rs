@@ -1,7 +1,7 @@
-//! Removes the log directories of pods that are gone, and the links to logs that are.
+//! Removes the log directories of pods that are gone, and the links to logs that are gone.
 //!
-//! Two agents of one machine share these directories, and neither knows the other's pods. So each holds a shared lock, and directories
-//! are removed only by an agent that is alone, and only if nothing was written to them for a while.
+//! Two agents on one machine share these directories, and neither knows the other's pods. So each holds a shared lock, and directories are
+//! removed only by an agent that is alone, and only if nothing was written to them for a while.
 
 use std::collections::HashSet;
 use std::fs::{self, File};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::logs;
 
-/// Also gives log collectors the time to read the last lines.
+/// How long an orphaned log directory must be unchanged before it is removed. This also gives log collectors time to read the last lines.
 const MIN_IDLE_TIME: Duration = Duration::from_secs(3600);
 
 pub(super) struct LogRoot {
@@ -35,14 +35,15 @@ impl LogRoot {
         root
     }
 
-    /// Fails only in the moment in which another agent tests the lock; the next round makes up for it.
+    /// Takes the shared lock on the log directories. This fails only while another agent tests the lock, and is then retried in the next
+    /// round.
     fn share(&self) {
         if let Some(lock) = &self.lock {
             let _ = lock.try_lock_shared();
         }
     }
 
-    /// `known` has the uids of all pods of this node.
+    /// Removes the log directories of pods that are gone. `known` has the uids of all pods of this node.
     pub(super) fn remove_orphans(&self, known: &HashSet<String>) {
         let is_alone = self.lock.as_ref().is_some_and(|l| l.try_lock().is_ok());
         self.share();
@@ -90,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_old_logs_of_unknown_pods_go_and_not_beside_another_agent() {
+    fn only_old_logs_of_unknown_pods_are_removed_and_only_without_another_agent() {
         let root = tempfile::tempdir().unwrap();
         let (pods, links) = (root.path().join("pods"), root.path().join("containers"));
         fs::create_dir(&links).unwrap();

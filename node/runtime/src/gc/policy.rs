@@ -1,6 +1,6 @@
-//! Which images go first, and how much space is to be freed. Pure.
+//! The order in which images are deleted, and how much space is to be freed. Pure.
 //!
-//! Times are monotonic and kept in memory: after a restart of the agent all images count as new, as with a kubelet.
+//! Times are monotonic and kept in memory, so after a restart of the agent all images count as new, as with a kubelet.
 
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -10,14 +10,14 @@ use k8s_cri::v1::Image;
 
 use crate::containerd::PAUSE_IMAGE;
 
-/// What is known of an image's use. Ordered by which goes first: one that was never used, then the least recently used.
+/// The usage record of an image. Records sort in deletion order: images that were never used first, then the least recently used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Record {
     last_used: Option<Instant>,
     first_detected: Instant,
 }
 
-/// By the image's id.
+/// The usage records of all images, keyed by image id.
 #[derive(Debug, Default)]
 pub(super) struct Usage(HashMap<String, Record>);
 
@@ -29,7 +29,7 @@ pub(super) struct Unused {
 }
 
 impl Usage {
-    /// Notes which images exist and which are used now. Returns the others that have `min_age`, in the order of their deletion.
+    /// Records which images exist and which are in use now. Returns the unused images that are at least `min_age` old, in deletion order.
     pub(super) fn observe(
         &mut self,
         present: &[&str],
@@ -57,7 +57,7 @@ impl Usage {
         unused.collect()
     }
 
-    /// A pod names the image, though no container has it.
+    /// Marks an image as used now, because a pod names it although no container has it.
     pub(super) fn used(&mut self, id: &str, now: Instant) {
         if let Some(record) = self.0.get_mut(id) {
             record.last_used = Some(now);
@@ -90,7 +90,7 @@ fn is_irreplaceable(image: &Image) -> bool {
     image.pinned || !image.repo_tags.iter().all(is_pulled) || pulled.iter().any(is_import)
 }
 
-/// Rounded up, as `df` does.
+/// Returns the disk usage in percent, rounded up as `df` does.
 pub(super) fn used_percent(disk: disk_space::Usage) -> u64 {
     let available = u128::from(disk.available.min(disk.total)) * 100;
     let available = available.checked_div(disk.total.into()).unwrap_or(100);
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_least_recently_used_go_first_once_they_are_old_enough() {
+    fn least_recently_used_images_are_deleted_first_once_old_enough() {
         let (mut usage, start) = (Usage::default(), Instant::now());
         let mut at = |minute: u64, present: &str, used: &str| {
             let present: Vec<&str> = present.split(' ').collect();
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_pull_brought_is_spared() {
+    fn images_that_were_not_pulled_are_spared() {
         for (tags, digests, pinned, expected) in [
             ("r:5000/a:1 r:5000/a:2", "r:5000/a@sha256:0", false, false),
             ("", "r/a@sha256:0", false, false),
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn from_the_high_threshold_down_to_the_low_one() {
+    fn image_gc_frees_space_from_the_high_threshold_down_to_the_low_one() {
         for (total, available, high, expected) in [
             (1000, 160, 85, None),
             (1000, 159, 85, Some(200)),

@@ -1,4 +1,4 @@
-//! A docker archive with one image of one file, built in memory.
+//! Builds in memory a docker archive with one image that has one file.
 //!
 //! It must not know what the file is.
 

@@ -28,18 +28,19 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// How much of a plugin's error output is logged.
 const MAX_ERROR_BYTES: usize = 500;
 
-/// By the pattern of the images that they are for.
+/// Credentials, each with the pattern of the images that it is for.
 type Entries = Vec<(String, Credential)>;
 
 pub(super) struct Provider {
     spec: config::Spec,
     program: PathBuf,
     default_cache_duration: SignedDuration,
-    /// By repository, by registry, or under the empty name for all. Held while the plugin runs, so that many pods run it once.
+    /// The cached responses, keyed by repository, by registry, or by the empty name for all images. The lock is held while the plugin runs,
+    /// so that many pods run it only once.
     cache: Mutex<HashMap<String, Cached>>,
 }
 
-/// By the wall clock, which also runs while the machine sleeps.
+/// A provider's cached credentials. Their validity is measured by the wall clock, which also runs while the machine sleeps.
 struct Cached {
     entries: Entries,
     valid: std::ops::Range<Timestamp>,
@@ -63,7 +64,7 @@ enum CacheKeyType {
     Global,
 }
 
-/// It never quotes the response, which holds passwords.
+/// An error of a credential provider. It never quotes the response, which holds passwords.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ProviderError {
     #[error("cannot run it: {0}")]
@@ -83,7 +84,7 @@ impl Provider {
         &self.spec.name
     }
 
-    /// `repository` is an image's full name without tag and digest.
+    /// Returns the provider's credentials for `repository`, which is an image's full name without tag and digest.
     pub(super) async fn provide(&self, repository: &str) -> Result<Entries, ProviderError> {
         let mut patterns = self.spec.match_images.iter();
         if !patterns.any(|pattern| keyring::covers(pattern, repository)) {

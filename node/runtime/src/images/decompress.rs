@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_usual_compressors_write_is_read() {
+    fn archives_from_the_usual_compressors_are_decompressed() {
         let plain = output_of("seq 60000");
         for program in [
             "cat",

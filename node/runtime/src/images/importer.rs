@@ -1,4 +1,4 @@
-//! Imports what containerd lacks of the pause image and the archives, one at a time.
+//! Imports the pause image and the archives that containerd lacks, one at a time.
 //!
 //! It must not know when to import.
 
@@ -20,18 +20,18 @@ use crate::containerd::{Api, ContainerdError, PAUSE_IMAGE, ctr, ctr_with_input};
 const EXTENSIONS: [&str; 8] = [
     ".tar", ".tar.gz", ".tgz", ".tar.zst", ".tzst", ".tar.lz4", ".tar.bz2", ".tbz",
 ];
-/// An archive that changed within this time may still be being written.
+/// The time after its last change during which an archive may still be being written.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
-/// A file with another name may be a download that is renamed when it is complete.
+/// The time during which a file without an archive's name may be a download that is renamed when it is complete.
 const DOWNLOAD_TIME: Duration = Duration::from_secs(10);
-/// The capacity of a pipe.
+/// The size of the import buffer, which is the capacity of a pipe.
 const BUFFER_BYTES: usize = 64 << 10;
 const FIRST_RETRY: Duration = Duration::from_secs(4);
-/// The longest wait after a failure of the node, such as a full disk.
+/// The maximum backoff after an import failed because of the node, such as a full disk.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(16);
-/// The longest wait after any other failure: a damaged archive may be large.
+/// The maximum backoff after an import failed for a reason other than the node. It is long because a damaged archive may be large.
 const MAX_DAMAGED_RETRY_DELAY: Duration = Duration::from_secs(600);
-/// What containerd calls the blobs of an import while they are written.
+/// The prefix of the references that containerd gives the blobs of an import while they are written.
 const IMPORT_INGESTS: &str = "tar-";
 
 /// The last import of an archive, which failed.
@@ -46,7 +46,7 @@ pub(super) struct Importer {
     config: ImagesConfig,
     api: Api,
     record: Record,
-    /// By the archive's name.
+    /// The failed imports, keyed by the archive's name.
     failures: HashMap<String, Failure>,
     /// Whether an imported image may lack its name by digest.
     needs_digest_names: bool,
@@ -82,8 +82,8 @@ impl Importer {
         self.import(PAUSE_IMAGE, Cursor::new(bytes)).await.map(drop)
     }
 
-    /// Imports the archives that are new or have changed, or whose images are not all `present`. One that fails does not hold up
-    /// the others. `is_complete` says of an archive that its writer is done.
+    /// Imports the archives that are new or have changed, or whose images are not all `present`. An archive that fails does not block the
+    /// others. `is_complete` returns whether an archive has been written completely.
     pub(super) async fn import_archives(
         &mut self,
         present: &[String],
@@ -140,7 +140,8 @@ impl Importer {
         }
     }
 
-    /// The runtime finds `NAME:TAG@DIGEST` only under the name `NAME@DIGEST`, which a pull adds and an import does not.
+    /// Adds the name `NAME@DIGEST` to imported images. The runtime finds `NAME:TAG@DIGEST` only under that name, which a pull adds and an
+    /// import does not.
     async fn add_digest_names(&self) -> Result<(), ImageError> {
         let images = self.api.images().await?;
         let imported: HashSet<&String> =
@@ -160,7 +161,7 @@ impl Importer {
         Ok(())
     }
 
-    /// Why files of the folder are not imported, a sentence for each.
+    /// Returns a sentence for each file in the folder that is not imported, with the reason.
     pub(super) fn problems(&self) -> Vec<String> {
         let entries = std::fs::read_dir(self.config.archives())
             .into_iter()
@@ -198,7 +199,7 @@ impl Importer {
         }
     }
 
-    /// The names of the images in the archive. It is decompressed into a pipe, which takes no space on the disk.
+    /// Imports an archive and returns the names of its images. It is decompressed into a pipe, which takes no space on the disk.
     async fn import(
         &self,
         what: &str,
@@ -246,7 +247,7 @@ impl Importer {
     }
 }
 
-/// None for a name that has a digest already.
+/// Returns an image's name by digest, or `None` if the name already has a digest.
 fn by_digest(name: &str, digest: &str) -> Option<String> {
     let (repository, tag) = name.rsplit_once(':')?;
     (!name.contains('@') && !tag.contains('/')).then(|| format!("{repository}@{digest}"))
@@ -299,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn only_damaged_archives_wait_long() {
+    fn only_damaged_archives_get_a_long_retry_backoff() {
         for (last, error, expected) in [
             (None, "unexpected EOF", 4),
             (Some(16), "unexpected EOF", 32),
@@ -313,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn only_archives_are_taken() {
+    fn only_files_with_archive_names_are_imported() {
         let taken = |name| is_archive(name);
         assert!(taken("a.tar") && taken("a.tar.gz") && taken("a.tgz"));
         assert!(!taken(".a.tar") && !taken("a.tar.part") && !taken("README"));

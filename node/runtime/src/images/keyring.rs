@@ -9,18 +9,18 @@ use k8s_openapi::api::core::v1::Secret;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-/// The registry of an image without one.
+/// The registry of an image whose name has no registry.
 const DEFAULT_REGISTRY: &str = "docker.io";
-/// What that one is called in credentials.
+/// The names of the default registry in credentials.
 const DEFAULT_KEYS: [&str; 2] = ["index.docker.io", "registry-1.docker.io"];
 
-/// What a registry may be shown, and whose it is.
+/// A credential for a registry, and the Secret that it comes from.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Credential {
     pub auth: AuthConfig,
-    /// Of user and password: equal ones open the same images.
+    /// The hash of the user and password. Credentials with equal hashes give access to the same images.
     pub hash: String,
-    /// Uid of the Secret; empty for the node's own.
+    /// The uid of the Secret; empty for the node's own credentials.
     pub secret: String,
 }
 
@@ -34,7 +34,7 @@ pub fn repository(image: &str) -> &str {
     }
 }
 
-/// With its registry in front, as Docker completes it.
+/// Returns an image's name with its registry in front, as Docker completes it.
 pub(super) fn full_name(image: &str) -> String {
     let name = repository(image);
     let on_hub = name
@@ -64,7 +64,8 @@ pub(super) fn key(entry: &str) -> String {
     format!("{host}{}", if path == "/" { "" } else { path })
 }
 
-/// Whether credentials for `key` are good for the image: its path begins so, and each part of its host matches.
+/// Returns whether credentials for `key` apply to the image: the image's path starts with the key's path, and each part of its host
+/// matches.
 pub(super) fn covers(key: &str, image: &str) -> bool {
     let split = |text: &str| -> (Vec<String>, Option<String>, String) {
         let (authority, path) = text.split_at(text.find('/').unwrap_or(text.len()));
@@ -85,7 +86,7 @@ pub(super) fn covers(key: &str, image: &str) -> bool {
             .all(|(glob, part)| matches(glob, part))
 }
 
-/// `*` stands for any characters, `?` for one.
+/// Returns whether `text` matches a glob, in which `*` stands for any characters and `?` for one.
 fn matches(glob: &str, text: &str) -> bool {
     let mut rest = glob.chars();
     match rest.next() {
@@ -102,7 +103,7 @@ fn matches(glob: &str, text: &str) -> bool {
     }
 }
 
-/// A pull Secret whose content is not a configuration of Docker.
+/// The error for a pull Secret whose content is not a Docker configuration.
 #[derive(Debug, thiserror::Error)]
 #[error("the image pull secret {0} does not hold a valid Docker configuration")]
 pub(crate) struct InvalidSecret(String);
@@ -120,7 +121,7 @@ pub(crate) fn credentials<'a>(
     Ok(matching(image, all))
 }
 
-/// Those of `all`, which are by their keys, that are good for the image, the most specific first.
+/// Returns the credentials in `all`, each given with its key, that apply to the image, the most specific first.
 pub(super) fn matching(image: &str, mut all: Vec<(String, Credential)>) -> Vec<Credential> {
     let name = full_name(image);
     all.sort_by(|(a, _), (b, _)| b.cmp(a));
@@ -138,7 +139,8 @@ pub(super) fn matching(image: &str, mut all: Vec<(String, Credential)>) -> Vec<C
     of_default.map(|(_, credential)| credential).collect()
 }
 
-/// None if the content is invalid. A Secret that has none of Docker's types holds no credentials.
+/// Returns the credentials in a pull Secret, or `None` if its content is invalid. A Secret that has none of Docker's types holds no
+/// credentials.
 fn of_secret(secret: &Secret) -> Option<Vec<(String, Credential)>> {
     let (key, has_auths) = match secret.type_.as_deref() {
         Some("kubernetes.io/dockerconfigjson") => (".dockerconfigjson", true),
@@ -211,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn only_dockers_types_hold_credentials_and_invalid_content_is_an_error() {
+    fn only_docker_secret_types_hold_credentials_and_invalid_content_is_an_error() {
         let (modern, legacy) = ("kubernetes.io/dockerconfigjson", "kubernetes.io/dockercfg");
         let list = json!({"r.example": {"username": "me", "password": "p"}});
         for (type_, key, config, count) in [
@@ -233,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn by_host_and_path() {
+    fn credentials_are_matched_by_host_and_path() {
         let entry = |user: &str| json!({"auth": base64::prelude::BASE64_STANDARD.encode(format!("{user}:p"))});
         let config = json!({"auths": {"https://index.docker.io/v1/": entry("hub"), "docker.io/own": entry("own"),
             "r.example:5000": entry("all"), "r.example:5000/team-a": entry("a"), "https://r.example:5000/team-b/": entry("b"),
@@ -262,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn names_without_tags() {
+    fn repository_is_the_image_name_without_tag_and_digest() {
         let check = |image: &str, expect: &str| assert_eq!(repository(image), expect);
         check("a", "a");
         check("a:1", "a");

@@ -19,7 +19,8 @@ type Synced = BTreeSet<String>;
 pub(super) struct Layers {
     config: ImagesConfig,
     api: Api,
-    /// None on a new node, and on one that an older version ran: what is there is taken to be whole.
+    /// The layers that are known to be synced. `None` on a new node, or on a node that an older version ran, where existing layers are
+    /// assumed to be intact.
     synced: Option<Synced>,
     is_repaired: bool,
 }
@@ -35,7 +36,8 @@ impl Layers {
         }
     }
 
-    /// Must succeed before the first container is created, and before [`Self::sync`].
+    /// Removes the layers that were not synced before a reboot, and unpacks them again. It must succeed before the first container is
+    /// created, and before [`Self::sync`].
     pub(super) async fn repair_once(&mut self) -> Result<(), ImageError> {
         if self.is_repaired {
             return Ok(());
@@ -85,7 +87,7 @@ impl Layers {
         Ok(())
     }
 
-    /// Puts new layers on the disk and records them. If that fails, they are only unpacked once more after a reboot.
+    /// Syncs new layers to the disk and records them. If that fails, they are merely unpacked again after a reboot.
     pub(super) async fn sync(&mut self) {
         let Ok(snapshots) = self.api.snapshots(&self.config.snapshotter).await else {
             return;
@@ -119,7 +121,8 @@ fn save(path: &Path, snapshotter: &str, layers: &Synced) -> io::Result<()> {
     )?)
 }
 
-/// A layer that was removed and unpacked again has the same name, but other files.
+/// Returns the identity of one unpacking of a layer. The name is not enough, since a layer that was removed and unpacked again has the same
+/// name but other files.
 fn identity(layer: &Snapshot) -> String {
     let created = layer.created_at.unwrap_or_default();
     format!("{} {}.{:09}", layer.name, created.seconds, created.nanos)
@@ -146,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_rests_on_an_unsynced_layer_goes_first() {
+    fn snapshots_on_top_of_an_unsynced_layer_are_removed_first() {
         let (active, committed) = (2, 3);
         let snapshots = [
             ("base", "", committed),

@@ -14,17 +14,18 @@ use super::{credential_provider, keyring};
 
 const DEFAULT_CONFIG: &str = "/etc/xebec/credential-providers.yaml";
 const DEFAULT_BIN_DIR: &str = "/etc/xebec/credential-providers";
-/// Where a kubelet has it.
+/// The path at which a kubelet has the node's `config.json`.
 const KUBELETS_FILE: &str = "/var/lib/kubelet/config.json";
 
 pub struct NodeCredentials {
-    /// The first that exists counts.
+    /// The possible paths of the node's `config.json`. The first that exists is used.
     files: [PathBuf; 2],
     providers: Vec<Provider>,
 }
 
 impl NodeCredentials {
-    /// Pods run also if the providers' configuration is wrong; the check `credential-providers` then says why.
+    /// Loads the node's credential sources. Pods run even if the providers' configuration is invalid; the check `credential-providers` then
+    /// says why.
     pub fn new(config: &AgentConfig) -> NodeCredentials {
         let options = &config.runtime;
         let default = Some(Path::new(DEFAULT_CONFIG)).filter(|path| path.exists());

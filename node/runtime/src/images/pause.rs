@@ -13,7 +13,7 @@ const X86_64: &str = "\
     b83d000000 83cfff 31f6 ba01000000 4531d2 0f05 85c0 7fe8 ebb6 \
     0240010000000000";
 
-/// aarch64: the same steps.
+/// The machine code for aarch64, with the same steps as that for x86_64.
 const AARCH64: &str = "\
     e81080d2 000080d2 81030010 020080d2 030180d2 010000d4 \
     281180d2 e0020010 010080d2 020080d2 030180d2 010000d4 \
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_runs_it_and_sigterm_ends_it() {
+    fn pause_program_runs_on_this_machine_and_exits_on_sigterm() {
         let Some(program) = program_for(std::env::consts::ARCH) else {
             return;
         };

@@ -25,7 +25,7 @@ use crate::images::node_credentials::NodeCredentials;
 pub use limits::PullLimits;
 pub use records::PullRecords;
 
-/// An image that cannot be had now, as the container's waiting state shows it.
+/// The error for an image that is unavailable now, as the container's waiting state shows it.
 #[derive(Debug)]
 pub struct PullError {
     pub waiting: Waiting,
@@ -74,7 +74,8 @@ impl PullFailure {
 
 #[derive(Debug, thiserror::Error)]
 enum AttemptError {
-    /// The pod's owner may read this, and the plugin's own words are for the node's.
+    /// A credential provider failed. The plugin's own message is left out, since the pod's owner may read this and that message is for the
+    /// node's owner.
     #[error("the credential provider {0} failed: see the node's log")]
     Provider(String),
     #[error("image not found after pulling")]
@@ -83,7 +84,7 @@ enum AttemptError {
     Runtime(tonic::Status),
 }
 
-/// Failed pulls of one pod, by image.
+/// The backoff after one pod's failed pulls, by image.
 #[derive(Default)]
 pub struct PullBackoff {
     failures: HashMap<String, (Backoff, Timestamp, String)>,
@@ -93,9 +94,9 @@ pub struct PullBackoff {
 #[derive(Debug, Clone, Copy)]
 pub struct ImageRequest<'a> {
     pub image: &'a str,
-    /// Empty for what follows from the image's tag.
+    /// The image pull policy; if empty, it follows from the image's tag.
     pub policy: &'a str,
-    /// Whose image it is, for events; None for a volume's.
+    /// The name of the container that uses the image, for Events; `None` for an image volume.
     pub container: Option<&'a str>,
 }
 
@@ -127,7 +128,7 @@ fn waiting(reason: &str, message: String) -> Waiting {
     }
 }
 
-/// One attempt to have an image.
+/// One attempt to ensure that an image is on the node.
 pub struct Pull<'a> {
     pub cri: &'a Cri,
     pub recorder: &'a Recorder,
@@ -143,7 +144,7 @@ pub struct Pull<'a> {
 }
 
 impl Pull<'_> {
-    /// The image on this node, pulled if the policy says so.
+    /// Returns the image on this node, after pulling it if the policy requires that.
     pub async fn ensure(self, backoff: &mut PullBackoff) -> Result<cri::Image, PullError> {
         let (image, name) = (self.image_request.image, self.image_request.container);
         let present = self.cri.image_status(image).await.map_err(|status| {
@@ -191,7 +192,7 @@ impl Pull<'_> {
         }
     }
 
-    /// What the pod may show to the image's registry. An Event names its pull Secrets that are missing.
+    /// Returns the pod's credentials for the image's registry. An Event names its pull Secrets that are missing.
     fn credentials(&self, image: &str) -> Result<Vec<Credential>, InvalidSecret> {
         let pull_secrets = self
             .pod
@@ -326,7 +327,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn policy_follows_the_tag() {
+    fn default_pull_policy_follows_from_the_tag() {
         let check = |image: &str, expect: &str| {
             let container = Container {
                 image: Some(image.into()),

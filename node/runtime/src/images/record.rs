@@ -1,4 +1,4 @@
-//! What was imported from which archive, so that an unchanged archive is not read again at every start.
+//! The record of which images were imported from which archive, so that an unchanged archive is not read again at every start.
 //!
 //! It must not know how an import is done.
 
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ImageError;
 
-/// An archive's size and time of change stand for its content.
+/// An archive's size and time of change, which are compared in place of its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Stamp {
     bytes: u64,
@@ -48,14 +48,14 @@ struct Entry {
     images: Vec<String>,
 }
 
-/// The record as stored on disk: archive name to what came out of it.
+/// The import record as stored on disk: the images that each archive contained, by archive name.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     archives: BTreeMap<String, Entry>,
 }
 
 impl Record {
-    /// A record that is missing or unreadable only means that archives are imported again.
+    /// Loads the import record. If it is missing or unreadable, the archives are just imported again.
     pub(super) fn load(path: &Path) -> Record {
         let bytes = std::fs::read(path).unwrap_or_default();
         let mut record: Record = serde_json::from_slice(&bytes).unwrap_or_default();
@@ -70,7 +70,7 @@ impl Record {
             .map_err(|error| ImageError::file("cannot write", path, error.source))
     }
 
-    /// Whether an archive is unchanged and all that came out of it is still there.
+    /// Returns whether an archive is unchanged and all of its images are still present.
     pub(super) fn holds(&self, archive: &str, stamp: Stamp, present: &[String]) -> bool {
         self.archives.get(archive).is_some_and(|entry| {
             entry.stamp == stamp && entry.images.iter().all(|image| present.contains(image))
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unchanged_archive_is_held_while_its_images_exist() {
+    fn unchanged_archive_counts_as_imported_while_its_images_exist() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let archive = dir.path().join("a.tar");
         std::fs::write(&archive, "1").expect("write");

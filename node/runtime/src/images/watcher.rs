@@ -1,4 +1,4 @@
-//! Keeps the node's images as they should be: at the start, when an archive is put into the folder, and on a timer.
+//! Keeps the pause image and the archives imported: at the start, when an archive is put into the folder, and on a timer.
 //!
 //! It must not know how an import is done.
 
@@ -17,13 +17,13 @@ use crate::cri::{Cri, Hold};
 
 /// How often containerd's images are compared with the archives. This also finds hard links, and removed images.
 const PERIOD: Duration = Duration::from_secs(5);
-/// How often a containerd that does not respond is asked.
+/// The retry interval while containerd does not respond.
 const RUNTIME_RETRY: Duration = Duration::from_millis(200);
 /// How long new pods wait for the archives that are there at the start, rather than fail to pull their images.
 const INITIAL_IMPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Never returns. Releases [`Hold::Images`] when pods can start; `check` fails while they cannot for want of images, and
-/// `archives_check` while a file in the folder is not imported.
+/// Keeps the pause image and the archives imported, and never returns. Releases [`Hold::Images`] when pods can start. `check` fails while
+/// missing images keep them from starting, and `archives_check` while a file in the folder is not imported.
 pub async fn watch(config: ImagesConfig, cri: Cri, check: Check, archives_check: Check) {
     let mut images = Images {
         importer: Importer::new(&config, Api::new(&cri)),

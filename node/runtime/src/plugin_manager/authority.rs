@@ -13,18 +13,18 @@ use tokio::net::UnixStream;
 
 const PREFACE_BYTES: usize = 24;
 const FRAME_HEADER_BYTES: usize = 9;
-/// The type of frame that starts a request, and its flags.
+/// The type of the HTTP/2 frame that starts a request.
 const HEADERS: u8 = 0x1;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
-/// The name as an index of the static table, and as a string.
+/// The index of `:authority` in HPACK's static table.
 const AUTHORITY_INDEX: usize = 1;
 const AUTHORITY: &[u8] = b"\x0a:authority";
 /// The shortest host name, as a string of HPACK.
 const REPLACEMENT: &[u8] = b"\x01a";
 
-/// Joins a client with the server until either hangs up.
+/// Relays between a client and the server until either closes the connection.
 pub(super) async fn relay(mut client: UnixStream, server: DuplexStream) {
     let (from_client, mut to_client) = client.split();
     let (mut from_server, to_server) = tokio::io::split(server);
@@ -60,7 +60,7 @@ async fn copy_frames(
     }
 }
 
-/// Where the literal value of `:authority` is in a HEADERS frame, with its length.
+/// Returns the range of the literal value of `:authority` in a HEADERS frame, including its length prefix.
 fn authority(payload: &[u8], flags: u8) -> Option<std::ops::Range<usize>> {
     let mut block = Block {
         bytes: payload,
@@ -97,7 +97,7 @@ fn authority(payload: &[u8], flags: u8) -> Option<std::ops::Range<usize>> {
     }
 }
 
-/// A reader of HPACK's primitives; None at the end of the bytes.
+/// A reader of HPACK's primitives. Its methods return `None` at the end of the bytes.
 struct Block<'a> {
     bytes: &'a [u8],
     at: usize,
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_authority_changes() {
+    fn relay_changes_only_the_authority_header() {
         let check = |flags, sent: &[u8], expect: &[u8]| {
             let data = frame(0, 0, b"\x41\x02/s");
             let sent = [frame(HEADERS, flags, sent), data.clone()].concat();
@@ -186,7 +186,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_frame_grows_or_panics(flags: u8, payload in prop::collection::vec(any::<u8>(), 0..64)) {
+        fn relay_never_grows_a_frame_or_panics(flags: u8, payload in prop::collection::vec(any::<u8>(), 0..64)) {
             let sent = frame(HEADERS, flags, &payload);
             let received = relayed(&sent);
             prop_assert!(received.len() <= sent.len());

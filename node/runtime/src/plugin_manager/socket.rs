@@ -24,10 +24,11 @@ use crate::cri::transport::{connection_broken, deadline_exceeded};
 
 /// How long a plugin may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// What a connection may have in transit between its socket and the server.
+/// The number of bytes that a connection may buffer between its socket and the server.
 const BUFFER_BYTES: usize = 32 * 1024;
 
-/// A socket's address holds 107 bytes, which a long data directory exceeds. This path is short, and valid while the file is open.
+/// Returns a short path to a socket, which is valid while the returned file is open. A socket's address holds 107 bytes, which a long data
+/// directory exceeds.
 fn short_path(socket: &Path) -> io::Result<(File, PathBuf)> {
     let directory = File::open(socket.parent().unwrap_or(Path::new("/")))?;
     let path = PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
@@ -39,7 +40,7 @@ async fn dial(socket: PathBuf) -> io::Result<TokioIo<UnixStream>> {
     UnixStream::connect(path).await.map(TokioIo::new)
 }
 
-/// A new connection to the server behind a socket: it may be another one each time.
+/// Opens a new connection to the server behind a socket, which may be a different server each time.
 pub async fn connect(socket: &Path) -> Result<Channel, Status> {
     let path: PathBuf = socket.into();
     let connector = tower::service_fn(move |_: Uri| dial(path.clone()));
@@ -55,7 +56,7 @@ pub async fn connect(socket: &Path) -> Result<Channel, Status> {
     })
 }
 
-/// The response of a call, which fails in Go's words if it takes longer than `timeout`.
+/// Awaits a gRPC call, and fails with Go's error message if it takes longer than `timeout`.
 pub async fn call<T>(
     timeout: Duration,
     call: impl Future<Output = Result<Response<T>, Status>>,

@@ -1,5 +1,5 @@
 //! Authentication and authorization of the agent's API: identity by client certificate or bearer token, permission by the cluster
-//! (SubjectAccessReview on `nodes`), remembered for a while.
+//! (SubjectAccessReview on `nodes`). The results are cached for a while.
 //!
 //! Upstream: `pkg/kubelet/server/auth.go`.
 
@@ -29,10 +29,10 @@ pub(super) const AUTHORIZED_TTL: Duration = Duration::from_secs(300);
 pub(super) const UNAUTHORIZED_TTL: Duration = Duration::from_secs(30);
 /// How long a TokenReview is cached, as the kubelet's.
 pub(super) const TOKEN_REVIEW_TTL: Duration = Duration::from_secs(120);
-/// Decisions that are remembered at a time.
+/// The maximum number of cached decisions.
 const CACHE_LIMIT: usize = 1024;
 
-/// Who asks.
+/// The authenticated user of a request.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct User {
     name: String,
@@ -43,13 +43,13 @@ struct User {
 
 type TtlCache<K, V> = Mutex<HashMap<K, (V, Instant)>>;
 
-/// Asks the cluster, and remembers.
+/// Authenticates and authorizes requests through the cluster, and caches the results.
 pub(super) struct Access {
     client: kube::Client,
     node: String,
     tokens: TtlCache<String, Option<User>>,
     reviews: Semaphore,
-    /// User, verb and subresource.
+    /// The cached authorization decisions, keyed by user, verb and subresource.
     permissions: TtlCache<(User, &'static str, &'static str), bool>,
 }
 
@@ -222,7 +222,7 @@ fn verb(method: &Method) -> &'static str {
     }
 }
 
-/// The subresources of `nodes` that open a path, the narrowest first (KEP-2862).
+/// Returns the subresources of `nodes` that grant access to a path, the narrowest first (KEP-2862).
 fn subresources(path: &str) -> &'static [&'static str] {
     let begins = |prefix: &str| path == prefix || path.starts_with(&format!("{prefix}/"));
     match path {
@@ -302,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_and_verbs() {
+    fn paths_map_to_subresources_and_methods_to_verbs() {
         assert_eq!(subresources("/exec/a/b/c"), ["proxy"]);
         assert_eq!(subresources("/stats/summary"), ["stats"]);
         assert_eq!(subresources("/statsx"), ["proxy"]);

@@ -1,5 +1,5 @@
-//! The WebSocket protocols of a command's streams: each message names its channel in front, as a byte or, where all is base64,
-//! as a digit. Browsers and older clients speak the versions before v4.
+//! The WebSocket protocols of a command's streams. Each message starts with its channel number, as a byte or, in the base64 protocols, as a
+//! digit. Browsers and older clients speak the versions before v4.
 
 use std::borrow::Cow;
 
@@ -8,25 +8,25 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 
-/// Channels.
+/// The channel number of standard input.
 pub(super) const STDIN: u8 = 0;
 pub(super) const STDOUT: u8 = 1;
 pub(super) const STDERR: u8 = 2;
 pub(super) const ERROR: u8 = 3;
 pub(super) const RESIZE: u8 = 4;
 
-/// One protocol.
+/// One version of the WebSocket channel protocol.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Protocol {
     pub(super) name: &'static str,
     is_base64: bool,
     /// Whether the error channel carries the exit as a Status. Older versions carry failures as text.
     sends_status: bool,
-    /// Whether a client can end one stream alone.
+    /// Whether a client can close a single stream.
     pub(super) closes: bool,
 }
 
-/// What is spoken, the preferred first.
+/// The supported channel protocols, the preferred first.
 pub(super) const PROTOCOLS: [Protocol; 5] = [
     protocol("v5.channel.k8s.io", false, true, true),
     protocol("v4.channel.k8s.io", false, true, false),
@@ -58,7 +58,7 @@ struct Outcome {
 }
 
 impl Protocol {
-    /// The protocol of that name; a client that names none speaks the first of all.
+    /// Returns the protocol with this name. A client that names none gets the oldest, `channel.k8s.io`.
     pub(super) fn named(name: Option<&str>) -> Option<&'static Protocol> {
         let name = name.unwrap_or("channel.k8s.io");
         PROTOCOLS.iter().find(|protocol| protocol.name == name)
@@ -76,7 +76,7 @@ impl Protocol {
         Message::Binary(message.into())
     }
 
-    /// The message about a command's end, which the runtime sends as a Status.
+    /// Converts the Status that the runtime sends at a command's end into this protocol's message, if it has one.
     pub(super) fn outcome(&self, status: &[u8]) -> Option<Message> {
         if self.sends_status {
             return Some(self.message(ERROR, status));
@@ -88,7 +88,7 @@ impl Protocol {
         failed.then(|| self.message(ERROR, outcome.message.as_bytes()))
     }
 
-    /// Channel and payload of a client's message; none for one without a channel, or that is no base64.
+    /// Splits a client's message into channel and payload. Returns `None` if it has no channel, or is invalid base64.
     pub(super) fn read<'m>(&self, message: &'m [u8]) -> Option<(u8, Cow<'m, [u8]>)> {
         let (channel, payload) = message.split_first()?;
         if !self.is_base64 {
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn every_version_has_its_own_words() {
+    fn each_protocol_version_encodes_output_and_exit_status_in_its_own_format() {
         let binary = |bytes: &'static [u8]| Message::Binary(bytes::Bytes::from_static(bytes));
         let text = |text: &str| Message::Text(text.into());
         let failure = binary(b"\x03{\"status\":\"Failure\",\"message\":\"exit 1\"}");

@@ -1,14 +1,14 @@
-//! The end of a client's WebSocket.
+//! Closes a client's WebSocket gracefully.
 
 use axum::extract::ws::{CloseFrame, Message, WebSocket, close_code};
 use futures::SinkExt;
 use futures::stream::{SplitSink, SplitStream};
 use net_util::relay;
 
-/// A close frame holds a reason of 123 bytes, and a character has up to four.
+/// The maximum length of a close reason in characters. A close frame holds a reason of 123 bytes, and a character has up to four.
 const MAX_REASON_CHARACTERS: usize = 123 / 4;
 
-/// Says that nothing more comes, and waits until the client has all that came before.
+/// Sends the close frame, and waits until the client has received everything before it.
 pub(super) async fn close(
     mut client: SplitSink<WebSocket, Message>,
     messages: SplitStream<WebSocket>,

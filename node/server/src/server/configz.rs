@@ -76,7 +76,7 @@ fn describe(config: &AgentConfig, pod_cidr: Option<&str>) -> Value {
     shown
 }
 
-/// Where the node is asked, and by whom.
+/// Returns the `/configz` settings about the node's endpoints and who may access them.
 fn endpoints(config: &AgentConfig) -> Value {
     let any = if config.node_ip.is_ipv6() {
         "::"
@@ -102,7 +102,7 @@ fn endpoints(config: &AgentConfig) -> Value {
     })
 }
 
-/// How it looks after itself and its pods.
+/// Returns the `/configz` settings about how the node manages itself and its pods.
 fn pods(config: &AgentConfig) -> Vec<(&'static str, Value)> {
     vec![
         ("enableDebuggingHandlers", json!(true)),
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_configuration_speaks_the_kubelets_language() {
+    fn configz_uses_the_field_names_of_the_kubelet_configuration() {
         let pem = || Pem::Path("/ca.crt".into());
         let identity = || Identity {
             cert: pem(),

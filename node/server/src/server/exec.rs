@@ -23,17 +23,17 @@ use super::spdy::{Encoder, Frame, StreamId};
 use super::streams::read_frame;
 use super::{Context, error_response, spdy, streams, tunnel};
 
-/// What the runtime is spoken to in.
+/// The streaming protocol that the agent uses towards the runtime.
 const RUNTIME_PROTOCOL: &str = "v4.channel.k8s.io";
 
-/// The runtime's pings that wait for a pong.
+/// The maximum number of the runtime's pings that wait for a pong.
 const MAX_PENDING_PINGS: usize = 4;
-/// v5: the channel in the next byte has ended.
+/// The channel number in protocol v5 that signals the end of the channel in the next byte.
 const CLOSE: u8 = 255;
-/// Stands in for a Status that never came. Clients take a session without one for a success.
+/// The Status that is sent if the runtime sent none, since clients treat a session without a Status as a success.
 const NO_STATUS: &[u8] = br#"{"metadata":{},"status":"Failure","message":"the container runtime closed the connection without reporting the command's exit"}"#;
 
-/// Which streams a client asks for.
+/// The streams that a client requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct StreamOptions {
     command: Vec<String>,
@@ -240,7 +240,7 @@ async fn stream(
 struct Session {
     reader: OwnedReadHalf,
     writer: OwnedWriteHalf,
-    /// Stream and the client's channel for it.
+    /// The runtime's streams, each with the client's channel for it.
     streams: Vec<(StreamId, u8)>,
 }
 
@@ -290,7 +290,8 @@ impl Session {
 
 type Client = SplitSink<WebSocket, Message>;
 
-/// Carries messages both ways. Neither waits for the other: a command may write much before it has read all.
+/// Relays messages between a client and the runtime. Neither direction waits for the other, since a command may write a lot before it has
+/// read all its input.
 struct Relay {
     streams: Vec<(StreamId, u8)>,
     protocol: &'static Protocol,
@@ -361,7 +362,7 @@ impl Relay {
         }
     }
 
-    /// Signals that the streams are open, by an empty message on the first channel that it reads.
+    /// Signals that the streams are open, by an empty message on the first channel that the client reads.
     async fn signal_ready(&self, client: &mut Client) -> Result<(), axum::Error> {
         let mut outputs = [STDOUT, STDERR].into_iter();
         let first = outputs.find(|channel| self.stream(*channel).is_some());
@@ -439,7 +440,7 @@ impl Relay {
         client.send(self.protocol.message(channel, &payload)).await
     }
 
-    /// The exit status is sent once.
+    /// Sends the exit status to the client, at most once.
     async fn send_status(
         &self,
         status: &mut Option<Vec<u8>>,
@@ -465,7 +466,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queries() {
+    fn exec_query_is_parsed_into_stream_options() {
         let options = StreamOptions::parse(
             "command=sh&command=-c&command=echo+%22a%20b%22&input=1&output=1&error=1&tty=1",
         );

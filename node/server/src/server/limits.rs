@@ -1,5 +1,4 @@
-//! Concurrency limits of the agent's API: each limit is above what people bring, and what is beyond it
-//! is refused at once.
+//! Concurrency limits of the agent's API. Each limit is above normal use, and requests beyond it are rejected at once.
 
 use std::sync::Arc;
 
@@ -15,10 +14,10 @@ pub(super) const MAX_MESSAGE_BYTES: usize = 16 << 20;
 const MAX_SESSIONS: usize = 1000;
 /// The most commands of `/run` at a time: their whole output is held in memory.
 const MAX_RUNS: usize = 8;
-/// The most questions to the cluster at a time about who holds a token.
+/// The maximum number of concurrent TokenReview requests to the cluster.
 const MAX_TOKEN_REVIEWS: usize = 16;
 
-/// What is taken at present.
+/// The semaphores that limit concurrent sessions and `/run` commands.
 pub(super) struct Limits {
     sessions: Arc<Semaphore>,
     runs: Arc<Semaphore>,
@@ -68,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_node_says_so() {
+    fn request_beyond_the_concurrency_limit_gets_too_many_requests() {
         let limits = Limits::default();
         let taken: Vec<_> = (0..MAX_RUNS)
             .map(|_| limits.run().expect("a permit"))

@@ -1,4 +1,4 @@
-//! Streams a container's log file: from where was asked, following the file through rotation until the container ends.
+//! Streams a container's log file from the requested position, following the file through rotation until the container ends.
 //!
 //! Upstream: `staging/src/k8s.io/cri-client/pkg/logs`.
 
@@ -23,12 +23,12 @@ use super::log_watch::LogWatch;
 
 /// Bytes read at a time.
 const CHUNK: usize = 64 * 1024;
-/// The longest line that is looked at; the runtime cuts lines far below.
+/// The maximum length of a log line that is processed; the runtime splits lines far below it.
 const MAX_LINE: usize = 1 << 20;
 /// Chunks that wait for a slow reader.
 const QUEUE: usize = 4;
 
-/// What of a log is asked for.
+/// The options that select which part of a log is requested.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Options {
     pub(super) follow: bool,
@@ -36,11 +36,11 @@ pub(super) struct Options {
     pub(super) tail_lines: Option<u64>,
     pub(super) since: Option<Timestamp>,
     pub(super) limit_bytes: Option<u64>,
-    /// `stdout` or `stderr` alone.
+    /// The only stream to send, `stdout` or `stderr`; `None` for both.
     pub(super) stream: Option<String>,
 }
 
-/// The log as it shall be sent. Ends early if nobody reads.
+/// Returns the requested log as a stream of bytes. It ends early if the reader goes away.
 pub(super) fn stream(
     path: PathBuf,
     options: Options,
@@ -116,7 +116,7 @@ impl Reader {
         }
     }
 
-    /// Where to begin: at the last lines asked for, or at the beginning.
+    /// Returns the offset at which to start reading: that of the requested last lines, or the beginning.
     async fn start(&self, file: &mut File, length: u64) -> std::io::Result<u64> {
         match self.format.options.tail_lines {
             None => Ok(0),
@@ -124,7 +124,7 @@ impl Reader {
         }
     }
 
-    /// Sends what there is; false if no more is wanted.
+    /// Sends everything that can be read now. Returns false if no more output is wanted.
     async fn drain(&mut self, file: &mut (impl AsyncRead + Unpin)) -> std::io::Result<bool> {
         let mut chunk = vec![0; CHUNK];
         loop {
@@ -151,7 +151,7 @@ impl Reader {
         }
     }
 
-    /// The new file, if the path leads to another one than before and that is read to its end.
+    /// If the log was rotated, reads the old file to its end and returns the new file.
     async fn rotated(&mut self, file: &mut File) -> std::io::Result<Option<File>> {
         use std::os::unix::fs::MetadataExt;
         let Ok(at_path) = tokio::fs::metadata(&self.path).await else {
@@ -206,7 +206,7 @@ async fn tail_offset(file: &mut File, length: u64, lines: u64) -> std::io::Resul
 struct Format {
     options: Options,
     left: Option<u64>,
-    /// The stream is in the middle of a line: its next entry carries no time.
+    /// Whether the stream is in the middle of a line, so that its next entry gets no timestamp.
     continued: bool,
 }
 
@@ -262,7 +262,8 @@ impl Format {
     }
 }
 
-/// The runtime cuts a time's final zeros. With them, lines sort as text and can be cut at a column.
+/// Pads a timestamp's fraction to nine digits. The runtime drops trailing zeros, but with them lines sort as text and can be cut at a
+/// column.
 fn with_nine_digits(time: &str) -> String {
     const WHOLE_SECONDS: usize = "2006-01-02T15:04:05".len();
     let (seconds, rest) = time.split_at_checked(WHOLE_SECONDS).unwrap_or((time, ""));
@@ -288,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn formats() {
+    fn log_lines_are_formatted_as_the_options_request() {
         check(Options::default(), "one\ntwo\nthree\n");
         check(
             Options {
@@ -316,7 +317,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn tails() {
+    async fn tail_offset_is_the_start_of_the_last_lines() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("log");
         std::fs::write(&path, b"a\nbb\nccc\n").expect("written");
@@ -331,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn times_have_one_width() {
+    fn log_timestamps_have_a_fixed_width() {
         for (written, shown) in [
             ("2024-01-01T00:00:02Z", "2024-01-01T00:00:02.000000000Z"),
             ("2024-01-01T00:00:02.05Z", "2024-01-01T00:00:02.050000000Z"),

@@ -1,7 +1,7 @@
-//! Tells the follower of a log when to read again: by inotify, or by a timer where that is scarce.
+//! Tells the follower of a log when to read again: by inotify, or by a timer if inotify instances are scarce.
 //!
-//! By default root has 128 inotify instances, which the agent shares with shims and pods. A log collector that follows every
-//! container of a full node must neither take them all, nor fail for lack of them.
+//! By default root has 128 inotify instances, which the agent shares with shims and pods. A log collector that follows every container of a
+//! full node must neither take them all, nor fail for lack of them.
 
 use std::path::Path;
 use std::time::Duration;

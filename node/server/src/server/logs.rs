@@ -1,4 +1,4 @@
-//! `/containerLogs`: finds the container that is meant and streams its log as asked.
+//! `/containerLogs`: finds the requested container and streams its log with the requested options.
 
 use std::path::PathBuf;
 
@@ -166,7 +166,7 @@ pub(super) async fn handle(
     response
 }
 
-/// The id of the container whose log is meant: by the pod's status, as the kubelet decides it.
+/// Returns the id of the container whose log is requested, chosen from the pod's status as the kubelet does.
 fn container_id(pod: &Pod, container: &str, previous: bool) -> Result<String, NoLogError> {
     let status = pod.status.as_ref();
     let statuses = status.into_iter().flat_map(|s| {
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn which_container() {
+    fn log_request_selects_the_current_or_previous_container_by_status() {
         let dead = json!({"terminated": {"exitCode": 1, "containerID": "containerd://old"}});
         check(json!({"running": {}}), json!({}), false, Ok("now"));
         check(json!({"running": {}}), dead.clone(), true, Ok("old"));

@@ -22,9 +22,9 @@ const ROOT: &str = "/var/log";
 const CHUNK_BYTES: usize = 64 << 10;
 
 enum Found {
-    /// With its length: a log that grows does not keep the response open.
+    /// A file with its length when it was opened, so that a growing log does not keep the response open.
     File(File, u64),
-    /// As HTML.
+    /// A folder's listing as HTML.
     Folder(String),
 }
 
@@ -76,7 +76,7 @@ fn find(root: &FilePath, path: &str) -> io::Result<Found> {
     }
 }
 
-/// As Go's file server writes it.
+/// Renders a folder's listing as Go's file server does.
 fn list(folder: &File) -> io::Result<String> {
     let mut names = Vec::new();
     for entry in Dir::read_from(folder)? {

@@ -1,5 +1,5 @@
-//! Port-forward over the channels of a WebSocket, as client libraries speak it: each port has a channel for its data, and the next one
-//! for what goes wrong. Both begin with the port.
+//! Port-forward over the channels of a WebSocket, as client libraries speak it. Each port has a data channel, followed by an error channel.
+//! Both begin with the port number.
 
 use std::io;
 
@@ -17,9 +17,9 @@ use super::spdy;
 use super::spdy::{Encoder, Frame, StreamId};
 use super::streams::read_frame;
 
-/// The protocols that have channels, the preferred first. A client that names none speaks the first without its version.
+/// The port-forward protocols that have channels, the preferred first. A client that names none speaks the unversioned form of the first.
 pub(super) const PROTOCOLS: [&str; 2] = ["v4.channel.k8s.io", "v4.base64.channel.k8s.io"];
-/// The most ports of one connection: in base64's form a channel is a single letter.
+/// The maximum number of ports per connection, since in the base64 form a channel is a single letter.
 const MAX_PORTS: usize = 32;
 
 /// An invalid `port` parameter.
@@ -51,7 +51,7 @@ pub(super) fn from_query(query: &str) -> Result<Vec<u16>, PortsError> {
     }
 }
 
-/// The runtime's streams of a port: that of errors comes first.
+/// Returns the runtime's error stream and data stream for the port at `index`.
 fn streams(index: usize) -> (StreamId, StreamId) {
     let first = index as StreamId * 4 + 1;
     (first, first + 2)
@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queries_name_ports() {
+    fn ports_are_parsed_from_the_query() {
         assert_eq!(from_query("port=80&port=81%2C82&x=1"), Ok(vec![80, 81, 82]));
         for query in ["", "port=", "port=0", "port=70000", "ports=80"] {
             assert!(from_query(query).is_err(), "{query}");

@@ -75,12 +75,12 @@ fn guarded_only() -> Vec<Route<Context>> {
     ]
 }
 
-/// The kubelet's paths and methods. Whom a path is open to is decided by its beginning, in `auth`.
+/// Returns the kubelet's paths with their methods. `auth` decides by a path's prefix who may access it.
 pub(super) fn table() -> Vec<Route<Context>> {
     readable().into_iter().chain(guarded_only()).collect()
 }
 
-/// Paths that the read-only port knows and does not serve, in the kubelet's words.
+/// The paths that the read-only port knows but refuses to serve, with the kubelet's message.
 const DISABLED: [&str; 8] = [
     "/run/",
     "/exec/",
@@ -92,7 +92,7 @@ const DISABLED: [&str; 8] = [
     "/logs",
 ];
 
-/// The routes of the read-only port, which asks nobody who they are.
+/// Builds the router of the read-only port, which does no authentication.
 pub(super) fn read_only<S>(routes: Vec<Route<S>>) -> Router<S>
 where
     S: Clone + Send + Sync + 'static,
@@ -122,8 +122,8 @@ pub(super) fn cadvisor() -> Router<Context> {
     ])
 }
 
-/// The routes behind the guard: nothing is answered, not even that a path does not exist, before it is known who asks and what the
-/// cluster lets them do. A handler that panics costs its own request and no other.
+/// Builds the router behind the guard: no request is answered, not even with "not found", before it is authenticated and authorized. A
+/// handler that panics fails only its own request.
 pub(super) fn guarded<S>(routes: Vec<Route<S>>, access: Arc<Access>) -> Router<S>
 where
     S: Clone + Send + Sync + 'static,

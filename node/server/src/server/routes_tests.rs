@@ -1,5 +1,5 @@
-//! Every route of the agent's API, every method, and accounts that have one verb on one subresource of `nodes`: each reaches what a
-//! kubelet lets it reach. The cluster behind is a table of permissions.
+//! Tests every route and method of the agent's API with accounts that have one verb on one subresource of `nodes`: each account must reach
+//! what a kubelet lets it reach. The cluster is faked by a table of permissions.
 
 use std::convert::Infallible;
 
@@ -36,7 +36,7 @@ const METHODS: [(Method, &str); 7] = [
     (Method::OPTIONS, ""),
 ];
 
-/// What opens a path, as the kubelet's documentation has it. A route that is new must be entered here.
+/// Returns the subresources that grant access to a path, according to the kubelet's documentation. A new route must be entered here.
 fn opened_by(path: &str) -> &'static [&'static str] {
     match path.split('/').nth(1).unwrap_or_default() {
         "stats" => &["stats"],
@@ -55,7 +55,7 @@ fn opened_by(path: &str) -> &'static [&'static str] {
     }
 }
 
-/// The API server: an account's name is its one right, `VERB.SUBRESOURCE`, and its token.
+/// A fake API server in which an account's name is both its token and its only permission, `VERB.SUBRESOURCE`.
 async fn cluster(
     request: http::Request<kube::client::Body>,
 ) -> Result<http::Response<Full<Bytes>>, Infallible> {
@@ -138,7 +138,7 @@ async fn each_account_reaches_what_it_may_and_nothing_else() {
 
 /// The unauthenticated port serves reads and lets nobody into pods, whatever their permissions.
 #[tokio::test]
-async fn the_read_only_port_only_reads() {
+async fn read_only_port_serves_only_read_routes() {
     let reached = || any(|| async { [("reached", "yes")] });
     let open: Vec<&str> = readable().into_iter().map(|(path, _)| path).collect();
     let stubs = open.iter().map(|path| (*path, reached())).collect();
@@ -175,9 +175,9 @@ async fn the_read_only_port_only_reads() {
     );
 }
 
-/// A path that only begins like another, or leaves it again, opens nothing more.
+/// A path that only starts like a permitted path, or leaves it again, gives no further access.
 #[tokio::test]
-async fn paths_are_taken_as_they_are() {
+async fn unnormalized_paths_do_not_bypass_authorization() {
     let reached = || any(|| async { [("reached", "yes")] });
     let router: Router = guarded(vec![("/exec/{a}/{b}/{c}", reached())], access());
     for path in [
@@ -193,7 +193,7 @@ async fn paths_are_taken_as_they_are() {
 }
 
 #[tokio::test]
-async fn a_panic_costs_one_request() {
+async fn handler_panic_fails_only_its_own_request() {
     async fn broken() -> &'static str {
         panic!("on purpose")
     }

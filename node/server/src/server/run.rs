@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 
 use super::{Context, error_response};
 
-/// How long such a command may take.
+/// The timeout of a command of `/run`.
 const RUN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Handles `POST /run/NAMESPACE/POD/CONTAINER?cmd=…`.

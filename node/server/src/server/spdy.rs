@@ -8,7 +8,7 @@ use std::io;
 /// A stream on the connection; a client's are odd.
 pub(super) type StreamId = u32;
 
-/// Frame types of the protocol that are looked at.
+/// The type of the SPDY frame that opens a stream.
 const SYN_STREAM: u16 = 1;
 const RST_STREAM: u16 = 3;
 const PING: u16 = 6;
@@ -20,7 +20,7 @@ pub(super) const MAX_DATA: usize = 32 * 1024;
 /// Bytes of a frame's head.
 pub(super) const HEAD: usize = 8;
 
-/// What a frame from the peer says.
+/// A decoded frame from the peer.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Frame {
     Data {
@@ -31,12 +31,12 @@ pub(super) enum Frame {
     Reset {
         stream: StreamId,
     },
-    /// To be sent back as it is.
+    /// A ping, which must be sent back unchanged.
     Ping {
         payload: Vec<u8>,
     },
     GoAway,
-    /// Nothing that matters here.
+    /// Any other frame, which is ignored.
     Other,
 }
 
@@ -62,7 +62,7 @@ impl Encoder {
         control(SYN_STREAM, 0, &body)
     }
 
-    /// A zlib stream of stored blocks; its head comes once for each connection.
+    /// Wraps a header block as an uncompressed (stored) block of a zlib stream. The zlib header is sent once per connection.
     fn stored(&mut self, block: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(block.len() + 12);
         if !self.begun {
@@ -89,7 +89,7 @@ fn control(kind: u16, flags: u8, body: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// Data on a stream, at most [`MAX_DATA`] bytes.
+/// Builds a data frame for a stream, with at most [`MAX_DATA`] bytes.
 pub(super) fn data(stream: StreamId, payload: &[u8], fin: bool) -> Vec<u8> {
     let mut frame = stream.to_be_bytes().to_vec();
     frame.push(if fin { FIN } else { 0 });

@@ -1,6 +1,6 @@
 //! `/stats/summary`: the resource usage of the node, its pods and their containers, in the kubelet's format.
 //!
-//! `usageNanoCores` is measured over a window that ends now; beside it stands how long that was, which a kubelet does not report.
+//! `usageNanoCores` is measured over a window that ends now. The window's length is reported beside it, which a kubelet does not do.
 //!
 //! Upstream: `pkg/kubelet/server/stats`.
 
@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 
 use super::{Context, error_response};
 
-/// Handles `GET /stats/summary`, with `only_cpu_and_memory=true` less of it.
+/// Handles `GET /stats/summary`. With `only_cpu_and_memory=true` it returns a reduced summary.
 pub(super) async fn summary(State(context): State<Context>, uri: Uri) -> Response {
     let mut parameters = uri.query().unwrap_or_default().split('&');
     let brief =
@@ -63,18 +63,18 @@ pub(super) async fn summary(State(context): State<Context>, uri: Uri) -> Respons
     Json(json!({"node": node, "pods": pods})).into_response()
 }
 
-/// `2026-01-01T00:00:00Z`, as the API writes times.
+/// Formats a time as the API does: `2026-01-01T00:00:00Z`.
 fn rfc3339(at: Timestamp) -> String {
     let at = Offset::UTC.to_datetime(at);
     at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-/// Nanoseconds since 1970.
+/// Formats a time that is given in nanoseconds since 1970 as RFC 3339.
 fn since_epoch(nanoseconds: i64) -> String {
     rfc3339(Timestamp::from_nanosecond(nanoseconds.into()).unwrap_or_default())
 }
 
-/// What a container's log takes.
+/// Returns the disk usage of a container's log.
 fn logs(pod: &Pod, container: &Container) -> Size {
     let directory = log_directory(&pod.namespace, &pod.name, &pod.uid);
     size_of(&Path::new(&directory).join(&container.name))
@@ -127,7 +127,7 @@ impl Summary<'_> {
         node
     }
 
-    /// The agent, the runtime, and all pods together.
+    /// Returns the statistics of the system containers: the agent, the runtime, and all pods together.
     fn system_containers(&self) -> Value {
         let one = |name: &str, started: Option<Timestamp>, memory| {
             let rate = self.now.rate(self.before, name, 0);
@@ -222,7 +222,7 @@ impl Summary<'_> {
         Some(json)
     }
 
-    /// A volume has a filesystem of its own, or shares that of the node.
+    /// Returns the statistics of a volume, which has a filesystem of its own or shares that of the node.
     fn volume(&self, pod: &Pod, volume: &Volume) -> Value {
         let mut json = self.part_of(volume.disk, volume.size);
         json["name"] = volume.name.as_str().into();
@@ -235,7 +235,7 @@ impl Summary<'_> {
         json
     }
 
-    /// How long processes waited, beside what they used.
+    /// Adds a cgroup's pressure stall information to its usage statistics in `json`.
     fn pressures(&self, json: &mut Value, group: &Group) {
         for resource in ["cpu", "memory", "io"] {
             if let Some(pressure) = group.pressure(resource) {
@@ -287,7 +287,7 @@ impl Summary<'_> {
         network
     }
 
-    /// A part of the disk that holds everything.
+    /// Returns the statistics of the node's filesystem, with `used` as the usage to report.
     fn filesystem(&self, used: Option<Size>) -> Value {
         self.part_of(self.disk, used)
     }

@@ -51,7 +51,7 @@ pub(super) async fn upgrade(url: &str, protocols: &[String]) -> io::Result<Upgra
     Ok(Upgraded { stream, protocol })
 }
 
-/// Byte by byte, so that nothing behind the head is taken.
+/// Reads the head of an HTTP response byte by byte, so that nothing after the head is consumed.
 async fn read_head(stream: &mut TcpStream) -> io::Result<String> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {

@@ -23,11 +23,11 @@ use super::{Context, error_response, ports, streams};
 
 /// The WebSocket protocol that carries SPDY.
 const TUNNEL_PROTOCOL: &str = "SPDY/3.1+portforward.k8s.io";
-/// What a port-forward connection speaks inside.
+/// The stream protocol that a port-forward connection uses inside SPDY.
 const PORT_FORWARD: &str = "portforward.k8s.io";
-/// The header by which SPDY's users agree.
+/// The header with which SPDY clients and servers negotiate the stream protocol.
 const PROTOCOL_HEADER: &str = "x-stream-protocol-version";
-/// Bytes carried at a time.
+/// The number of bytes that are relayed at a time.
 const CHUNK: usize = 32 * 1024;
 
 /// Whether the client wants to speak SPDY.
@@ -167,7 +167,7 @@ async fn port_forward_url(
         .map_err(failed)
 }
 
-/// The bytes of SPDY inside WebSocket messages. Neither direction waits for the other.
+/// Relays SPDY between WebSocket messages and the runtime. Neither direction waits for the other.
 async fn carry(socket: WebSocket, runtime: TcpStream) -> Result<(), axum::Error> {
     let (mut reader, mut writer) = runtime.into_split();
     let (mut client, mut messages) = socket.split();

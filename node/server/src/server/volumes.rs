@@ -1,5 +1,5 @@
-//! `/volumes/…`: the leader has the local volumes of this node made, grown and deleted. The calls are those of CSI's controller
-//! service, in JSON. `restore` brings a deleted volume back, and an administrator calls `purge` to delete kept data.
+//! `/volumes/…`: the routes through which the leader creates, expands and deletes the local volumes of this node. The calls are those of
+//! CSI's controller service, in JSON. `restore` brings a deleted volume back, and an administrator calls `purge` to delete kept data.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use tonic::{Code, Status};
 
 use super::Context;
 
-/// What every call names, and what some say besides.
+/// The body of a `/volumes` request: the volume's handle, and the fields that only some calls use.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Call {
     handle: String,
-    /// How large the volume shall be.
+    /// The requested size of the volume in bytes.
     bytes: u64,
     fs_type: String,
     block: bool,
@@ -93,7 +93,7 @@ async fn execute(volumes: &LocalVolumes, name: &str, call: Call) -> Result<Value
     )
 }
 
-/// A `Status` of the API, so that what stands between passes it on as it is; the reason is the error's code in CSI.
+/// Converts a CSI error to an API `Status` response, so that intermediaries pass it on unchanged. Its reason is the error's CSI code.
 fn rejection(status: &Status) -> Response {
     let code = match status.code() {
         Code::InvalidArgument => StatusCode::BAD_REQUEST,

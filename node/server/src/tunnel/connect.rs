@@ -24,22 +24,22 @@ use crate::tunnel::Dependencies;
 
 /// Streams that one tunnel carries at a time; further ones are refused.
 const STREAMS_LIMIT: usize = 1000;
-/// Streams beyond these that may be open to get that error.
+/// The number of streams beyond `STREAMS_LIMIT` that may be open, so that they can receive the error that the limit is reached.
 const REFUSED_STREAMS: u32 = 24;
 /// How long a connection to a pod may take: the master waits a little longer, so that it gets the error.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
-/// A silent tunnel is probed this often, so that a dead master is noticed,
+/// How often an idle tunnel is pinged, so that a dead master is noticed.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
-/// and is given up when a probe stays unanswered for this long.
+/// How long a ping may stay unanswered before the tunnel is closed.
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes that the master may send ahead on one stream.
+/// The HTTP/2 flow control window of one stream, in bytes.
 const STREAM_WINDOW_BYTES: u32 = 128 << 10;
-/// The same on all streams together, so that some which are not read stop no others.
+/// The HTTP/2 flow control window of the whole tunnel. It is large so that streams which are not read do not block the others.
 const TUNNEL_WINDOW_BYTES: u32 = 128 << 20;
 /// Bytes of one stream that wait to be sent.
 const SEND_BUFFER_BYTES: usize = 128 << 10;
 
-/// Does what the master asks until the tunnel ends.
+/// Serves the master's `CONNECT` requests until the tunnel ends.
 pub(super) async fn serve_tunnel(
     tunnel: Upgraded,
     deps: Arc<Dependencies>,
@@ -124,7 +124,7 @@ fn refuse(status: StatusCode, message: impl Into<Bytes>) -> Response<Full<Bytes>
     response
 }
 
-/// As the API server's clients know it from upstream.
+/// Returns the text of a connection error as clients of upstream's API server know it.
 fn dial_error_text(error: &std::io::Error) -> String {
     match error.kind() {
         ErrorKind::ConnectionRefused => "connect: connection refused".to_owned(),
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bytes_go_both_ways_and_each_way_ends_by_itself() {
+    async fn tunnel_carries_bytes_both_ways_and_each_direction_closes_separately() {
         let pod = TcpListener::bind("127.0.0.1:0").await.expect("port");
         let address = pod.local_addr().expect("address");
         let mut master = master(address).await;
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_else_is_connected() {
+    async fn tunnel_connects_only_to_pod_addresses_of_the_node() {
         let other = TcpListener::bind("127.0.0.1:0").await.expect("port");
         let other = other.local_addr().expect("address").to_string();
         let pod = SocketAddr::from(([127, 0, 0, 1], testbed_core::free_port().expect("a port")));

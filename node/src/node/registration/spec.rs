@@ -1,11 +1,11 @@
-//! What the settings say about the Node's spec, and what is said where the Node does not follow them. Pure.
+//! The Node's spec according to the settings, and the warnings where an existing Node does not follow them. Pure.
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, NodeSpec, Taint};
 use kube::ResourceExt;
 use node_core::config::{KubeletConfig, NodeTaint};
 
-/// A cloud controller manager removes it.
+/// The taint of a node that a cloud controller manager has yet to initialize. That controller removes it.
 const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
 
 fn taint(taint: &NodeTaint) -> Taint {
@@ -40,7 +40,7 @@ fn provider_id(node: &Node) -> Option<&str> {
     id.filter(|id| !id.is_empty())
 }
 
-/// It can be set once, also on a Node that exists.
+/// Returns the configured provider id if the Node lacks one. It can be set once, also on an existing Node.
 pub(super) fn missing_provider_id<'a>(config: &'a KubeletConfig, node: &Node) -> Option<&'a str> {
     let id = config.provider_id.as_deref();
     id.filter(|_| provider_id(node).is_none())
@@ -70,7 +70,7 @@ pub(super) fn unapplied(config: &KubeletConfig, node: &Node) -> Vec<String> {
     taints.chain(id).collect()
 }
 
-/// What to say if `max_pods` is more than a range of the node has addresses for.
+/// Returns a warning if `max_pods` is more than one of the node's pod CIDRs has addresses for.
 pub(super) fn small_range(max_pods: u32, ranges: &[IpNet]) -> Option<String> {
     ranges.iter().find_map(|range| {
         // The network's own address and the bridge's, and IPv4's broadcast address.
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_node_follows_the_settings_and_an_existing_one_says_where_not() {
+    fn new_node_follows_the_settings_and_an_existing_node_reports_differences() {
         let config = KubeletConfig {
             register_with_taints: vec![NodeTaint {
                 key: "edge".into(),
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_holds_three_pods_fewer_than_it_has_addresses() {
+    fn pod_cidr_holds_three_pods_fewer_than_it_has_addresses() {
         let ranges = ["fd00::/64", "10.42.0.0/24"].map(|range| range.parse().unwrap());
         assert_eq!(small_range(253, &ranges), None);
         let line = small_range(254, &ranges).unwrap();

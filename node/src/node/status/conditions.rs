@@ -10,7 +10,7 @@ use node_resources::eviction::Pressure;
 
 use super::LocalState;
 
-/// The type, and then reason and message for True and for False.
+/// A pressure condition's row: the pressure, the condition's type, and then the reason and message for True and for False.
 type Row = (Pressure, &'static str, [&'static str; 2], [&'static str; 2]);
 
 #[rustfmt::skip]
@@ -26,7 +26,7 @@ const PRESSURES: [Row; 3] = [
         ["KubeletHasSufficientPID", "kubelet has sufficient PID available"]),
 ];
 
-/// `problems` keep the node from being Ready. A condition keeps its time where `previous` says the same.
+/// Builds the node's conditions. `problems` keep the node from being Ready. A condition that is unchanged from `previous` keeps its time.
 pub(super) fn conditions(
     local: &LocalState,
     mut problems: Vec<String>,

@@ -4,7 +4,7 @@
 
 use k8s_openapi::api::core::v1::{NodeCondition, NodeStatus};
 
-/// The reasons for the conditions that have changed. A new Node that is not Ready yet is no news.
+/// Returns the Event reasons for the conditions that have changed. A new Node that is not Ready yet causes no Event.
 pub(in crate::node) fn changed_conditions(
     before: &NodeStatus,
     now: &NodeStatus,
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_node_has_neither_rebooted_nor_stopped_being_ready() {
+    fn new_node_gets_no_rebooted_or_not_ready_event() {
         let status = |ready: &str| -> NodeStatus {
             let conditions = [json!({"type": "Ready", "status": ready})];
             serde_json::from_value(json!({"conditions": conditions, "nodeInfo": {"bootID": "1"}}))

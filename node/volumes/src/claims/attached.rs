@@ -1,8 +1,8 @@
-//! What this node and the controller that attaches volumes promise each other.
+//! The protocol between this node and the controller that attaches volumes.
 //!
-//! The node says which volumes it uses before it touches them, and until it has let go of them. It goes on once one state of its object
-//! says both: that it uses the volume, and that the volume is attached. The controller detaches only what is not in use. So a volume is
-//! never detached under a pod, nor written by two nodes. The controller's responses are in the VolumeAttachment.
+//! The node reports a volume as in use before it touches it, and until it has released it. It proceeds once a single version of its Node
+//! object shows both that it uses the volume and that the volume is attached. The controller detaches only volumes that are not in use. So
+//! a volume is never detached under a pod, nor written by two nodes. The controller's responses are in the VolumeAttachment.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,12 +22,12 @@ use super::volume_to_mount::failed;
 use crate::driver::Context;
 use crate::{FAILED_MOUNT, Failure};
 
-/// How long an event about a volume that is not attached is awaited, as the kubelet's `podAttachAndMountTimeout`.
+/// How long to wait for a volume to be attached before an Event is recorded, as the kubelet's `podAttachAndMountTimeout`.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(123);
-/// Wait after the API did not take the node's status.
+/// The retry delay after a failed write of the node's status.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Whether the node says that it uses the volume, and the controller that it is attached.
+/// Returns whether the Node's status lists the volume both as in use by the node and as attached by the controller.
 fn is_attached(node: &Node, unique_name: &str) -> bool {
     let status = node.status.as_ref();
     let mut attached = status
@@ -44,7 +44,7 @@ fn in_use(node: &Node) -> BTreeSet<String> {
 }
 
 impl Claims {
-    /// Waits until the volume is attached; returns what the driver needs to know of that.
+    /// Waits until the volume is attached, and returns the publish context that the driver needs.
     pub(super) async fn attached(&self, volume_data: &VolumeData) -> Result<Context, Failure> {
         let name = volume_data.unique_name();
         let mut node = self.node.clone();
@@ -66,7 +66,7 @@ impl Claims {
             .await
     }
 
-    /// What the controller was answered when it attached the volume.
+    /// Reads a VolumeAttachment, and returns the metadata that the controller got when it attached the volume.
     pub(super) async fn attachment(&self, name: &str, volume: &str) -> Result<Context, Failure> {
         let attachments: Api<VolumeAttachment> = Api::all(self.client.clone());
         let step = "MountVolume.WaitForAttach";
@@ -81,7 +81,7 @@ impl Claims {
         Err(failed(step, volume, why))
     }
 
-    /// Keeps the node's status true about the volumes that it uses.
+    /// Keeps the list of volumes in use in the node's status up to date.
     pub(crate) async fn report_volumes_in_use(self: Arc<Self>, stop: CancellationToken) {
         let (mut desired, mut node) = (self.records.in_use(), self.node.clone());
         let nodes: Api<Node> = Api::all(self.client.clone());
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_sides_must_have_said_it() {
+    fn volume_counts_as_attached_only_if_both_in_use_and_attached() {
         let check = |status: Value, expect: bool| {
             let node = json!({"metadata": {}, "status": status});
             let node: Node = serde_json::from_value(node).expect("a node");

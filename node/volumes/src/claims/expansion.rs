@@ -23,17 +23,17 @@ const PENDING: &str = "NodeResizePending";
 const IN_PROGRESS: &str = "NodeResizeInProgress";
 const INFEASIBLE: &str = "NodeResizeInfeasible";
 const FAILED: &str = "NodeResizeError";
-/// Conditions that speak of growing, and end with it.
+/// The types of a claim's conditions that concern expansion, and that are removed when it ends.
 const CONDITIONS: [&str; 4] = [
     "FileSystemResizePending",
     "Resizing",
     "ControllerResizeError",
     FAILED,
 ];
-/// When a driver is asked again that cannot let a volume grow while it is in use: by then the pod may be another one.
+/// The retry delay for a driver that cannot expand a volume while it is in use. By then another pod may have the volume.
 const IN_USE_RETRY: SignedDuration = SignedDuration::from_hours(1);
 
-/// Whether the claim waits for its node. Resizers of before 1.31 say so with a condition alone.
+/// Returns whether the claim waits for its node to expand the volume. Resizers from before 1.31 signal that only with a condition.
 pub(super) fn is_requested(claim: &PersistentVolumeClaim) -> bool {
     match state(claim) {
         Some(state) => [PENDING, IN_PROGRESS].contains(&state),
@@ -60,7 +60,7 @@ fn conditions(
         .flatten()
 }
 
-/// Expands the volume to the size that the claim requests. Returns when to try that again, if it cannot be while the pod has the volume.
+/// Expands the volume to the size that the claim requests. If that is impossible while the pod has the volume, returns when to retry.
 pub(super) async fn expand(
     work: &MountOperation,
     claim: &PersistentVolumeClaim,
@@ -151,7 +151,7 @@ async fn node_expand(
     driver.expand(&volume, &target, bytes).await.map(|_| ())
 }
 
-/// The status of a claim that has what it wanted.
+/// Returns the status of a claim whose expansion has finished.
 fn finished(claim: &PersistentVolumeClaim, size: &str) -> Value {
     let kept = conditions(claim).filter(|c| !CONDITIONS.contains(&c.type_.as_str()));
     let kept: Vec<_> = kept.collect();
@@ -162,7 +162,7 @@ fn finished(claim: &PersistentVolumeClaim, size: &str) -> Value {
     })
 }
 
-/// The status of a claim whose volume does not grow; some errors cannot be helped by trying again.
+/// Returns the status of a claim whose expansion has failed. Some errors are final, and a retry cannot help.
 fn failed_status(claim: &PersistentVolumeClaim, status: &Status, why: &str) -> Value {
     let condition = PersistentVolumeClaimCondition {
         type_: FAILED.into(),
@@ -195,7 +195,7 @@ async fn write(
         .await
 }
 
-/// An event about the pod, and the same about the claim.
+/// Records the same Event about the pod and about the claim.
 fn record_event(
     work: &MountOperation,
     claim: &PersistentVolumeClaim,
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_says_when_its_node_is_to_work() {
+    fn claim_status_shows_when_node_expansion_is_needed() {
         let check = |status: Value, expect: bool| {
             assert_eq!(is_requested(&claim(status.clone())), expect, "{status}");
         };
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn what_speaks_of_growing_ends_with_it() {
+    fn expansion_conditions_are_removed_when_expansion_finishes() {
         let other = json!({"type": "ModifyingVolume", "status": "True"});
         let pending = json!({"type": "FileSystemResizePending", "status": "True"});
         let done = finished(&claim(json!({"conditions": [other, pending]})), "2Gi");

@@ -1,4 +1,4 @@
-//! What a CSIDriver object asks of the nodes on which its driver runs, and what holds without one. Pure.
+//! The settings that a CSIDriver object prescribes for the nodes on which its driver runs, and the defaults without such an object. Pure.
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::storage::v1::{CSIDriver, TokenRequest};
@@ -23,35 +23,36 @@ pub(super) enum LifecycleError {
     },
 }
 
-/// Who gives a volume's files to the pod's group.
+/// The policy for changing the ownership of a volume's files to the pod's `fsGroup`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum GroupPolicy {
     Always,
     Never,
-    /// Where the volume is written on one node and its file system is named.
+    /// Change the ownership only if the volume is written by a single node and has a file system type.
     Guess,
 }
 
 /// The settings of a driver's CSIDriver object, with defaults.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Policy {
-    /// Whether somebody attaches the driver's volumes to nodes.
+    /// Whether the driver's volumes must be attached to nodes.
     pub(super) attach: bool,
-    /// Whether the driver wants to hear of each pod again and again.
+    /// Whether the driver wants each pod's volume to be published again periodically.
     pub(super) republish: bool,
     pub(super) tokens: Vec<TokenRequest>,
-    /// Whether it gets tokens among the secrets, and not in the context.
+    /// Whether the driver gets service account tokens among the secrets, and not in the volume context.
     pub(super) tokens_in_secrets: bool,
-    /// Whether it takes an option with the volume's SELinux label.
+    /// Whether the driver accepts a mount option with the volume's SELinux label.
     pub(super) selinux_mount: bool,
     pod_info: bool,
     group: GroupPolicy,
-    /// None: only those that outlive pods.
+    /// The volume lifecycle modes that the driver supports. `None` means only persistent volumes.
     lifecycles: Option<Vec<String>>,
 }
 
 impl Policy {
-    /// `driver` is the object; it need not exist. Drivers inside the agent have none, and nobody attaches their volumes.
+    /// Builds the policy from `driver`, the CSIDriver object, which need not exist. Drivers inside the agent have none, and their volumes
+    /// are not attached.
     pub(super) fn new(driver: Option<&CSIDriver>, source: &Source) -> Policy {
         let spec = driver.map(|driver| driver.spec.clone());
         let known = spec.is_some();
@@ -94,7 +95,7 @@ impl Policy {
         })
     }
 
-    /// What the driver wants to know of the pod.
+    /// Returns the information about the pod that the driver asks for in the volume context.
     pub(super) fn pod_info(&self, pod: &Pod, is_ephemeral: bool) -> Context {
         if !self.pod_info {
             return Context::new();
@@ -112,7 +113,7 @@ impl Policy {
         .into()
     }
 
-    /// Whether the agent gives the volume's files to the pod's group.
+    /// Returns whether the agent changes the ownership of the volume's files to the pod's `fsGroup`.
     pub(super) fn applies_fs_group(&self, fs_type: &str, modes: &[AccessMode]) -> bool {
         let written_here = || {
             let one_node = [AccessMode::ReadWriteOnce, AccessMode::ReadWriteOncePod];
@@ -146,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn the_group_gets_files_as_the_driver_says() {
+    fn fs_group_is_applied_according_to_the_policy_of_the_driver() {
         let (once, many) = ([AccessMode::ReadWriteOnce], [AccessMode::ReadWriteMany]);
         let check = |policy: &Policy, expect: [bool; 3]| {
             let found = [
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn volumes_of_pods_need_a_driver_that_says_so() {
+    fn inline_volumes_need_a_driver_that_supports_ephemeral_volumes() {
         let check = |policy: Policy, expect: &str| {
             let found = policy
                 .allows("d", true)
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn attaching_is_the_rule_for_plugins_only() {
+    fn only_plugin_volumes_need_attaching_by_default() {
         assert!(
             Policy::new(None, &plugin()).attach && !Policy::new(None, &Source::default()).attach
         );

@@ -1,4 +1,5 @@
-//! The driver's part in giving a volume to a pod: staging, publishing, the pod's group, and what is to be repeated later.
+//! The driver calls that give a volume to a pod: staging, publishing, applying the pod's `fsGroup`, and the calls that must be repeated
+//! later.
 //!
 //! Upstream: `pkg/volume/csi/csi_mounter.go`.
 
@@ -22,7 +23,7 @@ use super::{Claims, LOCAL_PATH, expansion};
 use crate::driver::{AccessMode, Capabilities, Context, Driver, Target, VolumeUse};
 use crate::{Failure, OperationError, blocking, ownership, selinux};
 
-/// How often a driver hears of a pod again that wants to, as with the kubelet.
+/// The interval at which a volume is published again for a driver that requests it, as with the kubelet.
 const REPUBLISH: SignedDuration = SignedDuration::from_mins(1);
 const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";
 
@@ -36,7 +37,8 @@ pub(super) struct MountOperation {
     pub(super) record: Record,
 }
 
-/// Whether the driver surely does nothing any more. After any other error it may still be at it.
+/// Returns whether an error is final, so that the driver has surely stopped working on the call. After any other error the operation may
+/// still be in progress.
 pub(super) fn is_final(status: &Status) -> bool {
     !matches!(
         status.code(),
@@ -49,7 +51,7 @@ pub(super) fn is_final(status: &Status) -> bool {
 }
 
 impl MountOperation {
-    /// The steps as the kubelet's events name them.
+    /// Returns the names of the staging step and the publishing step, as the kubelet's Events have them.
     fn steps(&self) -> (&'static str, &'static str) {
         if self.to_mount.block {
             ("MapVolume.SetUpDevice", "MapVolume.MapPodDevice")
@@ -80,7 +82,7 @@ impl MountOperation {
         })
     }
 
-    /// Gives the volume to the pod.
+    /// Stages and publishes the volume for the pod, and returns its record.
     pub(super) async fn run(mut self) -> Result<Record, Failure> {
         let (staging_step, step) = self.steps();
         let (name, uid) = (
@@ -137,7 +139,7 @@ impl MountOperation {
         self.saved(expand_at)
     }
 
-    /// All is done; records it, with the time when the driver wants to be asked again.
+    /// Saves the record of the published volume, with the times at which it must be republished or expanded.
     fn saved(mut self, expand_at: Option<Timestamp>) -> Result<Record, Failure> {
         self.record.volume_data.published = true;
         self.record.refresh_at = self.policy.republish.then(|| Timestamp::now() + REPUBLISH);
@@ -169,7 +171,7 @@ impl MountOperation {
         volume
     }
 
-    /// Has the volume staged on this node, if the driver does that; returns where.
+    /// Stages the volume on this node if the driver supports staging, and returns the staging path.
     async fn stage(
         &self,
         driver: &dyn Driver,
@@ -241,7 +243,8 @@ impl MountOperation {
         Err(self.to_mount.failed(step, describe(&status)))
     }
 
-    /// The volume with all that the driver wants to know of the pod.
+    /// Returns the volume as it is passed to the driver for publishing, with its secrets and the information about the pod that the driver
+    /// asks for.
     async fn published_use(&self, capabilities: Capabilities) -> Result<VolumeUse, OperationError> {
         let mut volume = self.volume_use(capabilities);
         let reference = self.to_mount.source.secrets.publish.as_ref();
@@ -314,7 +317,7 @@ impl MountOperation {
         })
     }
 
-    /// Expands the volume if its claim requests that; returns when to try again what cannot be now.
+    /// Expands the volume if its claim requests that. If that is impossible now, returns when to retry.
     async fn expand(
         &self,
         driver: &dyn Driver,

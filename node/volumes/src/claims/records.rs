@@ -1,6 +1,7 @@
-//! Which pod has which volume of a driver, and what is staged: kept in memory, and on disk from before a driver is first asked.
+//! The records of which pod has which volume of a driver, and which volumes are staged. They are kept in memory, and written to disk before
+//! a driver is first called.
 //!
-//! Also decides which volumes the node's status must list as in use. Must not know drivers.
+//! This module also decides which volumes the node's status must list as in use. It must not know drivers.
 //!
 //! Upstream: `pkg/kubelet/volumemanager/cache/actual_state_of_world.go`.
 
@@ -17,23 +18,23 @@ use tokio::sync::watch;
 
 use super::volume_data::{VolumeData, VolumePaths};
 
-/// A pod's volume.
+/// The record of one volume of a pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) volume_data: VolumeData,
-    /// Whether the driver may have been asked for it: then it must be asked to take it back.
+    /// Whether the driver may have been asked to publish the volume. If so, it must also be asked to unpublish it.
     pub(super) begun: bool,
-    /// When the driver wants to be asked again; long ago after a restart.
+    /// When the volume must be published again. After a restart of the agent this is in the past.
     pub(super) refresh_at: Option<Timestamp>,
-    /// When to try again to let the volume grow.
+    /// When to retry expanding the volume.
     pub(super) expand_at: Option<Timestamp>,
 }
 
 #[derive(Default)]
 struct State {
-    /// By the pod's uid and its name for the volume.
+    /// The records, keyed by the pod's uid and the volume's name in the pod.
     pods: BTreeMap<(String, String), Record>,
-    /// By unique name.
+    /// The staged volumes, keyed by their unique name.
     staged: BTreeMap<String, VolumeData>,
 }
 
@@ -45,8 +46,8 @@ pub struct Records {
 }
 
 impl Records {
-    /// Loads what an earlier run of the agent has left. What is not mounted any more, as after a start of the machine, is recorded but
-    /// not there.
+    /// Loads the records that an earlier run of the agent has left. A volume that is no longer mounted, as after a reboot, keeps its record
+    /// but does not count as present.
     pub fn load(paths: VolumePaths) -> Records {
         let mounted = mounts::below(Path::new("/")).unwrap_or_default();
         let mounted: BTreeSet<PathBuf> = mounted.into_iter().map(|mount| mount.point).collect();
@@ -119,7 +120,7 @@ impl Records {
         all.any(|data| data.published && data.unique_name() == unique_name)
     }
 
-    /// Records the current state; on disk as soon as a driver has to do with it.
+    /// Stores a volume's record, and also writes it to disk once a driver may have been called for it.
     pub(super) fn put(&self, pod_uid: &str, record: Record) -> io::Result<()> {
         if record.begun {
             self.paths.write_published(pod_uid, &record.volume_data)?;
@@ -129,7 +130,7 @@ impl Records {
         Ok(())
     }
 
-    /// A driver is about to be asked for the volume. Does nothing and says no if the pod does not want it any more.
+    /// Records that a driver is about to be called for the volume. Does nothing and returns false if the pod no longer wants it.
     pub(super) fn begin(&self, pod_uid: &str, record: &mut Record) -> io::Result<bool> {
         let key = (pod_uid.to_string(), record.volume_data.volume.clone());
         record.begun = true;
@@ -143,14 +144,15 @@ impl Records {
         Ok(true)
     }
 
-    /// The driver has surely done nothing for the pod: there is nothing to unpublish, but the pod still wants the volume.
+    /// Records that the driver has surely done nothing for the pod: there is nothing to unpublish, but the pod still wants the volume.
     pub(super) fn undo(&self, pod_uid: &str, record: &mut Record) -> io::Result<()> {
         self.paths.forget_published(pod_uid, &record.volume_data)?;
         record.begun = false;
         self.put(pod_uid, record.clone())
     }
 
-    /// The pod does not want the volume any more. Says no if a driver has to do with it.
+    /// Drops the record of a volume that the pod no longer wants. Returns false, and keeps the record, if a driver may have been called for
+    /// it.
     pub(super) fn cancel(&self, pod_uid: &str, volume: &str) -> bool {
         let key = (pod_uid.to_string(), volume.to_string());
         let mut cancelled = false;
@@ -163,7 +165,7 @@ impl Records {
         cancelled
     }
 
-    /// The pod has the volume no more.
+    /// Removes the record of a volume that the pod no longer has.
     pub(super) fn remove(&self, pod_uid: &str, record: &Record) -> io::Result<()> {
         if record.begun {
             self.paths.forget_published(pod_uid, &record.volume_data)?;
@@ -173,12 +175,12 @@ impl Records {
         Ok(())
     }
 
-    /// What is known of a volume that a driver has staged or may have staged.
+    /// Returns the data of a volume that a driver has staged or may have staged.
     pub(super) fn staged(&self, unique_name: &str) -> Option<VolumeData> {
         self.state.lock().staged.get(unique_name).cloned()
     }
 
-    /// All of them that no pod has.
+    /// Returns the unique names of the staged volumes that no pod uses.
     pub(super) fn unused(&self) -> Vec<String> {
         let state = self.state.lock();
         let used = |name: &String| {
@@ -195,15 +197,17 @@ impl Records {
         Ok(())
     }
 
-    /// A call that fails may still have done its work, so the next pod has the volume staged again. [`Records::load`] finds that out
-    /// by itself, and nothing is written: a full disk must not keep a volume mounted.
+    /// Marks a volume as unstaged before the driver is called. A call that fails may still have done its work, so the next pod has the
+    /// volume staged again. Nothing is written, since [`Records::load`] detects that by itself and a full disk must not keep a volume
+    /// mounted.
     pub(super) fn begin_unstage(&self, unique_name: &str) {
         if let Some(volume_data) = self.state.lock().staged.get_mut(unique_name) {
             volume_data.staged = false;
         }
     }
 
-    /// The same for a pod's volume, which is needed again if a shutdown is cancelled.
+    /// Marks a pod's volume as unpublished before the driver is called. It is then published again if it is needed, as after a cancelled
+    /// shutdown.
     pub(super) fn begin_unpublish(&self, pod_uid: &str, volume: &str) {
         let key = (pod_uid.to_string(), volume.to_string());
         if let Some(record) = self.state.lock().pods.get_mut(&key) {
@@ -230,7 +234,7 @@ impl Records {
 }
 
 impl State {
-    /// Only of volumes that somebody attaches.
+    /// Returns the unique names of the volumes in use, counting only volumes that need attaching.
     fn in_use(&self) -> BTreeSet<String> {
         let of_pods = self.pods.values().map(|record| &record.volume_data);
         let all = of_pods.chain(self.staged.values());
@@ -250,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_is_in_use_from_the_wish_to_the_end_of_staging() {
+    fn volume_is_in_use_from_the_first_request_until_it_is_unstaged() {
         let directory = tempfile::tempdir().expect("a directory");
         let kubelet_dir = KubeletDir::at(directory.path());
         let volume_data = VolumeData {

@@ -1,6 +1,6 @@
-//! Which driver a volume comes from, and what is passed to that driver: one row for each type of source. Pure.
+//! Maps each type of volume source to its driver and to the parameters that are passed to that driver. Pure.
 //!
-//! Types that need no driver of their own are drivers inside the agent; nothing else distinguishes them from plugins.
+//! Types that need no external driver have drivers inside the agent; nothing else distinguishes them from plugins.
 
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, CSIVolumeSource, LocalVolumeSource, NFSVolumeSource,
@@ -24,12 +24,12 @@ pub(super) struct Source {
     pub(super) fs_type: String,
     /// Whether the driver is a plugin, about which a CSIDriver object may say more.
     pub(super) is_plugin: bool,
-    /// Whether a server decides whom the files belong to.
+    /// Whether the volume is remote, so that a server decides the ownership of its files.
     pub(super) is_remote: bool,
     pub(super) secrets: Secrets,
 }
 
-/// Where a driver's secrets are, by the call that needs them.
+/// The references to a driver's secrets, one for each call that needs them.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Secrets {
     pub(super) stage: Option<SecretReference>,
@@ -153,7 +153,7 @@ mod tests {
         );
     }
 
-    /// Controllers outside make the same names.
+    /// External controllers compute the same names.
     #[test]
     fn names_are_upstreams() {
         let source = Source {

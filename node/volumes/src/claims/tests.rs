@@ -18,12 +18,12 @@ use crate::kubelet_dir::KubeletDir;
 
 const DRIVER: &str = "disks.example";
 
-/// Writes down what it is asked, and does it by binding a directory.
+/// A fake driver that records its calls, and implements them by bind-mounting a directory.
 struct Fake {
     calls: Mutex<Vec<String>>,
-    /// The response to each staging, until it is taken away, and to the next unstaging.
+    /// The error that each staging returns until it is cleared, and that the next unstaging returns.
     prefix: Mutex<Option<Status>>,
-    /// Who publishes waits for one of these.
+    /// A semaphore from which each publish call must get a permit.
     locks: Semaphore,
     data: std::path::PathBuf,
 }
@@ -136,7 +136,7 @@ fn agent(directory: &Path, driver: &Arc<Fake>) -> Arc<Claims> {
 }
 
 impl Fixture {
-    /// None if the test cannot mount anything.
+    /// Creates the test fixture, or returns `None` if the test cannot mount anything.
     fn new() -> Option<Fixture> {
         if !nix::unistd::geteuid().is_root() {
             testbed_core::skip::because("it must run as root");
@@ -185,7 +185,7 @@ impl Fixture {
         ready.map_err(|failure| failure.into_error("data").message)
     }
 
-    /// What the driver was asked since the last time, once it was asked so much.
+    /// Waits until the driver has received as many calls as `expect` has, and asserts that its calls since the last check equal `expect`.
     async fn calls(&self, expect: &[&str]) {
         let enough = async {
             while self.driver.calls.lock().len() < expect.len() {
@@ -250,7 +250,7 @@ async fn a_restart_of_the_agent_changes_nothing() {
 }
 
 #[tokio::test]
-async fn one_pod_alone_means_one() {
+async fn read_write_once_pod_volume_is_refused_to_a_second_pod() {
     let Some(fixture) = Fixture::new() else {
         return;
     };
@@ -267,7 +267,7 @@ async fn one_pod_alone_means_one() {
 }
 
 #[tokio::test]
-async fn a_pod_that_ends_early_leaves_nothing() {
+async fn pod_that_ends_during_mounting_leaves_no_volume_behind() {
     let Some(fixture) = Fixture::new() else {
         return;
     };
@@ -295,7 +295,7 @@ async fn a_pod_that_ends_early_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn what_a_driver_refuses_is_not_unpublished() {
+async fn volume_that_the_driver_refused_is_not_unpublished() {
     let Some(fixture) = Fixture::new() else {
         return;
     };
@@ -314,9 +314,9 @@ async fn what_a_driver_refuses_is_not_unpublished() {
     fixture.calls(&["stage disk"]).await;
 }
 
-/// After a start of the machine, as after a response that never came, nobody knows what the driver has left.
+/// After a reboot, as after a response that never came, it is unknown what the driver has left.
 #[tokio::test]
-async fn what_a_driver_may_have_left_is_unpublished() {
+async fn volume_that_the_driver_may_have_published_is_unpublished() {
     let Some(mut fixture) = Fixture::new() else {
         return;
     };
@@ -339,7 +339,7 @@ async fn what_a_driver_may_have_left_is_unpublished() {
     fixture.calls(&all).await;
 }
 
-/// Otherwise the pod would write into an empty staging directory on the node's own disk.
+/// Without a new staging, the pod would write into an empty staging directory on the node's own disk.
 #[tokio::test]
 async fn a_volume_that_may_be_unstaged_is_staged_again() {
     let Some(fixture) = Fixture::new() else {

@@ -12,12 +12,12 @@ use super::records::Record;
 use crate::OperationError;
 use crate::driver::Driver;
 
-/// Waits between tries to unstage a volume, in the kubelet's rhythm: doubled up to the last.
+/// The initial backoff between attempts to unstage a volume. As in the kubelet, it doubles up to `LAST_RETRY`.
 const FIRST_RETRY: Duration = Duration::from_millis(500);
 const LAST_RETRY: Duration = Duration::from_secs(122);
 
-/// A volume that its driver does not know any more needs no unpublishing. If it is mounted all the same, its mount point stays, and the
-/// driver is asked again.
+/// Treats a driver's `NotFound` error as success, since a volume that the driver no longer knows needs no unpublishing. If it is still
+/// mounted, its mount point stays, and the driver is asked again.
 fn is_done(response: Result<(), Status>) -> Result<(), OperationError> {
     match response {
         Err(status) if status.code() == Code::NotFound => Ok(()),
@@ -69,7 +69,7 @@ impl Claims {
             .ok_or_else(|| OperationError::DriverNotFound(name.into()))
     }
 
-    /// Has the volume unstaged if no pod has it; tries until the driver does so. Nobody has to wait for that.
+    /// Unstages the volume in the background if no pod uses it, and retries until the driver succeeds.
     pub(super) fn release(self: &Arc<Self>, unique_name: String) {
         if self.records.staged(&unique_name).is_none() {
             return;
@@ -110,7 +110,7 @@ impl Claims {
         }
     }
 
-    /// Lets go of what an earlier run of the agent had staged for pods that are gone.
+    /// Unstages the volumes that an earlier run of the agent had staged for pods that are gone.
     pub(crate) async fn release_unused(self: Arc<Self>, stop: CancellationToken) {
         for name in self.records.unused() {
             self.release(name);
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_volume_that_is_gone_holds_up_nobody() {
+    fn not_found_from_the_driver_counts_as_unpublished() {
         assert!(is_done(Ok(())).is_ok() && is_done(Err(Status::not_found("x"))).is_ok());
         let error = is_done(Err(Status::internal("busy"))).expect_err("an error");
         assert_eq!(error.to_string(), "rpc error: code = Internal desc = busy");

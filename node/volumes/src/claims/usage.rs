@@ -13,11 +13,12 @@ use super::volume_data::VolumeData;
 use crate::driver::{Target, Usage};
 use crate::usage::fs_usage;
 
-/// How long a response counts, as the kubelet's `volumeStatsAggPeriod`.
+/// How long a driver's volume statistics are cached, as the kubelet's `volumeStatsAggPeriod`.
 const STATS_TTL: Duration = Duration::from_secs(60);
-/// When a driver is asked again that has not answered. A server that hangs keeps a thread for each question, and there are few.
+/// The time after which a driver that has not responded is asked again. It is long because a server that hangs blocks a thread for each
+/// request, and there are few threads.
 const DRIVER_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
-/// When a response is forgotten for which nobody asks.
+/// The time after which cached volume statistics that nobody requests are dropped.
 const EVICT_AFTER: Duration = Duration::from_secs(600);
 /// How long a request waits for drivers.
 const STATS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -25,20 +26,20 @@ const STATS_TIMEOUT: Duration = Duration::from_millis(500);
 /// A volume that a pod has from a driver.
 #[derive(Debug, Clone)]
 pub struct Published {
-    /// The pod's own name for it.
+    /// The volume's name in the pod.
     pub volume: String,
-    /// The claim behind it, in the pod's namespace.
+    /// The name of the volume's claim, in the pod's namespace.
     pub claim: Option<String>,
-    /// What is known of it; nothing if the driver reports no stats.
+    /// The volume's usage; empty if the driver reports no statistics.
     pub usage: Usage,
 }
 
-/// The last responses: until when each counts, and what it was.
+/// The cached usage of each volume by path, with the time at which it expires.
 #[derive(Default)]
 pub struct UsageCache(Mutex<HashMap<PathBuf, (Instant, Usage)>>);
 
 impl Claims {
-    /// The pod's volumes.
+    /// Returns the volumes that the pod has from drivers, with their usage.
     pub async fn published(self: &Arc<Self>, pod_uid: &str) -> Vec<Published> {
         let records = self.records.of_pod(pod_uid).into_iter();
         let notes = records.map(|record| record.volume_data);

@@ -1,8 +1,9 @@
-//! What is written down of a volume that a driver was asked for: after a restart it says what is mounted where, and which driver has to
-//! unpublish it. And the paths of all this, which drivers know from the kubelet.
+//! The data that is stored about a volume for which a driver was called, and the paths of such volumes, which drivers know from the
+//! kubelet. After a restart, the data says what is mounted where, and which driver has to unpublish it.
 //!
-//! Drivers decode the `vol_data.json` beside a mount point into a map of strings, so that file is the kubelet's. The agent's own record
-//! is a second one below the pod's `plugins`, where version 0.4.0 finds it too. Earlier versions wrote their record in the first place.
+//! Drivers decode the `vol_data.json` beside a mount point into a map of strings, so that file has the kubelet's format. The agent's own
+//! record is a second file below the pod's `plugins`, where version 0.4.0 finds it too. Earlier versions wrote their record in place of the
+//! kubelet's file.
 //!
 //! Upstream: `pkg/volume/csi/csi_util.go`.
 
@@ -16,7 +17,8 @@ use sha2::{Digest, Sha256};
 
 use crate::kubelet_dir::KubeletDir;
 
-/// Where the kubelet has the volumes of drivers, below `plugins` and with a `~` below a pod's directory.
+/// The kubelet's directory for the volumes of CSI drivers below `plugins`. Below a pod's directory, its name has a `~` in place of the
+/// slash.
 const PLUGIN: &str = "kubernetes.io/csi";
 const POD_PLUGIN: &str = "kubernetes.io~csi";
 /// Where a pod's devices are linked. Version 0.3.0 could not delete a pod that has a link below the kubelet's [`POD_PLUGIN`].
@@ -27,14 +29,14 @@ const FILE: &str = "vol_data.json";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct VolumeData {
-    /// The PersistentVolume, or the pod's own name for a volume that lives and ends with it.
+    /// The name of the PersistentVolume, or the name in the pod for an inline volume.
     #[serde(rename = "specVolID")]
     pub(super) spec_name: String,
     #[serde(rename = "volumeHandle")]
     pub(super) handle: String,
     #[serde(rename = "driverName")]
     pub(super) driver: String,
-    /// The VolumeAttachment; empty if nobody has to attach the volume.
+    /// The name of the VolumeAttachment; empty if the volume needs no attaching.
     #[serde(rename = "attachmentID")]
     pub(super) attachment: String,
     pub(super) node_name: String,
@@ -42,17 +44,17 @@ pub(super) struct VolumeData {
     pub(super) volume: String,
     /// The claim, in the pod's namespace.
     pub(super) claim: String,
-    /// Whether pods get a device.
+    /// Whether pods get the volume as a block device.
     pub(super) block: bool,
     pub(super) read_only: bool,
     /// The group that the PersistentVolume names for its files.
     pub(super) group: Option<i64>,
     /// Whether the driver has staged the volume.
     pub(super) staged: bool,
-    /// Whether the pod has it.
+    /// Whether the volume is published to the pod.
     pub(super) published: bool,
-    /// Whether the pod has it at the path of the kubelet's in-tree plugin. Up to 0.3.0 `local` and `nfs` volumes had a CSI volume's path,
-    /// which they keep until their pod ends.
+    /// Whether the volume is published at the path of the kubelet's in-tree plugin. Up to 0.3.0, `local` and `nfs` volumes had a CSI
+    /// volume's path, which they keep until their pod ends.
     pub(super) in_tree: bool,
 }
 
@@ -62,12 +64,12 @@ impl VolumeData {
         format!("{PLUGIN}/{}^{}", self.driver, self.handle)
     }
 
-    /// Whether a CSI driver mounts it, and so may read the file beside the mount point.
+    /// Returns whether a CSI driver mounts the volume, and so may read the file beside the mount point.
     pub(super) fn is_csi_mount(&self) -> bool {
         !self.block && !self.in_tree
     }
 
-    /// What the kubelet writes beside the mount point in a pod.
+    /// Returns the volume data that the kubelet writes beside the mount point in a pod.
     fn as_published(&self) -> Value {
         json!({
             "specVolID": self.spec_name,
@@ -79,7 +81,7 @@ impl VolumeData {
         })
     }
 
-    /// All that is needed to unstage a file system.
+    /// Returns the volume data that is needed to unstage a file system.
     fn as_staged(&self) -> Value {
         json!({
             "specVolID": self.spec_name,
@@ -95,7 +97,7 @@ impl VolumeData {
     }
 }
 
-/// Where volumes of drivers are.
+/// The paths of the volumes that drivers provide.
 #[derive(Debug, Clone)]
 pub struct VolumePaths {
     kubelet_dir: KubeletDir,
@@ -112,7 +114,7 @@ impl VolumePaths {
         }
     }
 
-    /// What the pod gets: a mounted directory, or a device.
+    /// Returns the path at which a volume is published for a pod: a mounted directory, or a device.
     pub(super) fn target(&self, pod_uid: &str, volume_data: &VolumeData) -> PathBuf {
         if volume_data.block {
             let published = self.plugins.join("volumeDevices/publish");
@@ -138,7 +140,7 @@ impl VolumePaths {
         self.of_volume(volume_data).join("globalmount")
     }
 
-    /// The directory of the volume data of what a pod has.
+    /// Returns the directory of the volume data of a volume that is published to a pod.
     fn of_pod(&self, pod_uid: &str, volume_data: &VolumeData) -> PathBuf {
         // Backup tools expect exactly one `volumes/*/NAME` for a directory, and one `volumeDevices/*/NAME` for a device.
         let kind = if volume_data.in_tree {
@@ -156,7 +158,7 @@ impl VolumePaths {
         plugin.join(&volume_data.spec_name)
     }
 
-    /// The directory of the volume data of what is staged.
+    /// Returns the directory of the volume data of a staged volume.
     fn of_volume(&self, volume_data: &VolumeData) -> PathBuf {
         if volume_data.block {
             let device = self
@@ -216,7 +218,7 @@ impl VolumePaths {
         }
     }
 
-    /// Removes what is left of a volume that the pod has no more. Only what is empty goes.
+    /// Removes the leftovers of a volume that the pod no longer has. Directories are removed only if they are empty.
     pub(super) fn forget_published(
         &self,
         pod_uid: &str,
@@ -235,7 +237,7 @@ impl VolumePaths {
         Ok(())
     }
 
-    /// The same for a volume that is not staged any more.
+    /// Removes the leftovers of a volume that is no longer staged. Directories are removed only if they are empty.
     pub(super) fn forget_staged(&self, volume_data: &VolumeData) -> io::Result<()> {
         remove_empty(&self.staging(volume_data))?;
         let directory = self.of_volume(volume_data);
@@ -288,7 +290,7 @@ fn read(directory: &Path) -> Option<VolumeData> {
     volume_data.inspect_err(warn).ok()
 }
 
-/// A reader finds the old file or the new one.
+/// Writes a volume's data file atomically, so that a reader finds either the old file or the new one.
 fn write(directory: &Path, volume_data: &impl Serialize) -> io::Result<()> {
     std::fs::create_dir_all(directory)?;
     let fresh = directory.join(".vol_data.json");

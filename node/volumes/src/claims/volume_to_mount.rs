@@ -1,6 +1,5 @@
-//! What a pod asks for with a volume that a driver has: its claim, the PersistentVolume, and all that follows from them. Pure except for
-//! the
-//! questions to the API.
+//! Resolves a pod's volume that a driver provides: its claim, the PersistentVolume, and all that follows from them. Pure except for the
+//! requests to the API.
 //!
 //! Upstream: `pkg/kubelet/volumemanager/populator`.
 
@@ -19,19 +18,19 @@ use super::source::Source;
 use crate::driver::{AccessMode, AccessType, VolumeUse};
 use crate::{FAILED_MOUNT, Failure, OperationError};
 
-/// Keeps a claim that is being deleted for the pods that use it.
+/// The finalizer that keeps a claim that is being deleted for the pods that use it.
 const PROTECTION: &str = "kubernetes.io/pvc-protection";
 
-/// On PersistentVolumes: the group of their files.
+/// The annotation on a PersistentVolume that names the group of its files.
 const GROUP: &str = "pv.beta.kubernetes.io/gid";
 
-/// On PersistentVolumes of in-tree types: the older form of `mountOptions`, which takes precedence.
+/// The annotation on PersistentVolumes of in-tree types that is the older form of `mountOptions`, and that takes precedence over it.
 const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
 
 /// A volume of a driver, as a pod asks for it.
 #[derive(Clone)]
 pub(super) struct VolumeToMount {
-    /// The pod's own name for it.
+    /// The volume's name in the pod.
     pub(super) volume: String,
     /// The name in messages and directories: the PersistentVolume's, or the pod's own for a volume that ends with the pod.
     pub(super) spec_name: String,
@@ -42,9 +41,9 @@ pub(super) struct VolumeToMount {
     pub(super) read_only: bool,
     /// The group that containers need to have for the PersistentVolume's files.
     pub(super) group: Option<i64>,
-    /// What the PersistentVolume has.
+    /// The capacity of the PersistentVolume.
     pub(super) capacity: Option<Quantity>,
-    /// None for a volume that the pod defines itself.
+    /// The volume's claim; `None` for an inline volume that the pod defines itself.
     pub(super) claim: Option<Arc<PersistentVolumeClaim>>,
 }
 
@@ -87,7 +86,7 @@ enum ClaimError {
     },
 }
 
-/// What was found for a volume of a pod.
+/// The result of resolving a pod's volume.
 pub(super) enum ResolvedVolume {
     Driver(Box<VolumeToMount>),
     HostPath(HostPathVolume),
@@ -108,12 +107,12 @@ pub(super) fn claims_read_only(volume: &Volume) -> bool {
 }
 
 impl VolumeToMount {
-    /// A message in the words of the kubelet's events.
+    /// Returns the failure of a mount `step`, with a message in the format of the kubelet's Events.
     pub(super) fn failed(&self, step: &str, why: impl std::fmt::Display) -> Failure {
         failed(step, &self.spec_name, why)
     }
 
-    /// The volume in the driver's terms; secrets and the controller's response are added by the one who has them.
+    /// Returns the volume as it is passed to the driver. The caller adds the secrets and the controller's publish context.
     pub(super) fn volume_use(&self, group: Option<i64>) -> VolumeUse {
         let mount = || AccessType::Mount {
             fs_type: self.source.fs_type.clone(),
@@ -150,7 +149,7 @@ pub(super) fn failed(step: &str, volume: &str, why: impl std::fmt::Display) -> F
     }
 }
 
-/// What is behind the volume is not known yet, in the words of the kubelet's events.
+/// Returns the failure for a volume that cannot be resolved yet, with a message in the format of the kubelet's Events.
 fn not_found(volume: &str, why: &str) -> Failure {
     Failure::Other {
         reason: FAILED_MOUNT,
@@ -161,7 +160,7 @@ fn not_found(volume: &str, why: &str) -> Failure {
     }
 }
 
-/// Finds what is behind the volume. `claim` is the claim that it names, if that exists.
+/// Resolves a pod's volume to its source. `claim` is the claim that the volume names, if that exists.
 pub(super) async fn find(
     client: &kube::Client,
     pod: &Pod,
@@ -221,7 +220,7 @@ fn inline(pod: &Pod, volume: &Volume) -> Result<ResolvedVolume, Failure> {
     })))
 }
 
-/// Why the pod cannot use the claim yet, if so.
+/// Returns an error if the pod cannot use the claim yet.
 fn check_claim(
     pod: &Pod,
     volume: &Volume,
@@ -254,7 +253,7 @@ fn check_claim(
     Ok(())
 }
 
-/// Why the PersistentVolume is not the claim's, if so.
+/// Returns an error if the PersistentVolume does not belong to the claim.
 fn check_volume(
     name: &str,
     volume: &PersistentVolume,
@@ -332,7 +331,7 @@ fn access_mode(name: &str) -> Option<AccessMode> {
     })
 }
 
-/// Containers mount file systems, and get devices as devices.
+/// Returns an error unless containers use a file system volume in `volumeMounts`, and a block volume in `volumeDevices`.
 fn check_use(pod: &Pod, volume: &str, block: bool) -> Result<(), Failure> {
     let wrong = |mode: &str, field: &str| {
         let why = format!("volume {volume} has volumeMode {mode}, but is specified in {field}");
@@ -362,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_must_be_bound_and_the_pods() {
+    fn claim_must_be_bound_and_belong_to_the_pod() {
         let pod: Pod = object(json!({"metadata": {"namespace": "ns", "name": "p", "uid": "u"}}));
         let check = |volume: Value, claim: Value, expect: &str| {
             let (volume, claim) = (object(volume), object(claim));
@@ -401,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_are_no_file_systems() {
+    fn volume_mode_must_match_its_use_as_a_mount_or_device() {
         let check = |container: Value, block: bool, expect: bool| {
             let pod = object(json!({"spec": {"containers": [container]}}));
             assert_eq!(check_use(&pod, "v", block).is_ok(), expect);

@@ -30,7 +30,7 @@ pub(super) fn capability(volume: &VolumeUse, capabilities: Capabilities) -> pb::
     }
 }
 
-/// Drivers that cannot distinguish one pod from several on a node know one word for both.
+/// Converts an access mode to CSI's. Without `single_writer`, a driver has one mode for both a single pod and several pods on a node.
 fn mode(mode: AccessMode, single_writer: bool) -> Mode {
     match mode {
         AccessMode::ReadOnlyMany => Mode::MultiNodeReaderOnly,
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn access_modes_are_said_as_the_driver_knows_them() {
+    fn access_modes_are_converted_to_those_that_the_driver_supports() {
         let check = |asked, single_writer, expect| assert_eq!(mode(asked, single_writer), expect);
         check(AccessMode::ReadWriteOnce, false, Mode::SingleNodeWriter);
         check(AccessMode::ReadWriteOncePod, false, Mode::SingleNodeWriter);
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn the_condition_counts_only_with_the_capability() {
+    fn volume_condition_is_used_only_with_the_driver_capability() {
         let check = |condition: Option<(bool, &str)>, expect: Option<&str>| {
             let condition = condition.map(|(abnormal, message)| pb::VolumeCondition {
                 abnormal,

@@ -1,5 +1,5 @@
-//! What is published about the drivers on this node: its CSINode object, and on the Node object the labels by which their volumes are
-//! placed and the names that drivers have for the node.
+//! Publishes the drivers of this node: in its CSINode object, and on the Node object as the drivers' topology labels and their ids for the
+//! node.
 //!
 //! Upstream: `pkg/volume/csi/nodeinfomanager`.
 
@@ -22,11 +22,11 @@ use tonic::Status;
 
 use crate::driver::{Context, Drivers, NodeInfo};
 
-/// Names of the node by driver, as JSON, for those who do not read CSINodes.
+/// The annotation with each driver's id for the node, as JSON, for clients that do not read CSINodes.
 const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
-/// How often a write is tried that others come before.
+/// The number of attempts for a write that conflicts with other writers.
 const TRIES: u32 = 5;
-/// Waits until the API takes what it did not take, doubled up to the last.
+/// The initial backoff after a failed write to the API; it doubles up to `LAST_RETRY`.
 const FIRST_RETRY: Duration = Duration::from_millis(500);
 const LAST_RETRY: Duration = Duration::from_secs(60);
 
@@ -128,7 +128,7 @@ impl CsiNode {
         })
     }
 
-    /// The driver is not here any more.
+    /// Removes a driver that is no longer on this node.
     pub(super) async fn uninstall(&self, driver: &str) -> Result<(), NodeInfoError> {
         self.change(|drivers| drivers.retain(|d| d.name != driver))
             .await?;
@@ -188,8 +188,8 @@ impl CsiNode {
         Ok(())
     }
 
-    /// Sets the driver's labels and its name for the node; takes the name away with the driver. Labels stay, as with the kubelet: volumes
-    /// may be on this node.
+    /// Sets the driver's topology labels and its id for the node, or removes the id if the driver is gone. As with the kubelet the labels
+    /// stay, since volumes may be on this node.
     async fn label(&self, driver: &str, info: Option<&NodeInfo>) -> Result<(), NodeInfoError> {
         let _guard = self.lock.lock().await;
         let nodes: Api<Node> = Api::all(self.client.clone());
@@ -227,7 +227,7 @@ fn is_owned(node: &CSINode, owner: &ObjectMeta) -> bool {
     owners.any(|o| o.kind == "Node" && Some(&o.uid) == owner.uid.as_ref())
 }
 
-/// Drivers must agree on the node's topology.
+/// Returns an error if a driver's topology labels conflict with the node's existing labels, since drivers must agree on the topology.
 fn check_labels(labels: &Context, desired: &Context) -> Result<(), NodeInfoError> {
     let collision = desired.iter().find_map(|(key, value)| {
         let now = labels.get(key).filter(|now| *now != value)?;
@@ -240,7 +240,7 @@ fn check_labels(labels: &Context, desired: &Context) -> Result<(), NodeInfoError
     collision.map_or(Ok(()), Err)
 }
 
-/// Puts the driver into the list; one that is there as it should be stays where it is.
+/// Adds the driver to the CSINode's list or updates it. An entry that is already up to date keeps its position.
 fn set(drivers: &mut Vec<CSINodeDriver>, name: &str, info: &NodeInfo) {
     let keys: Vec<String> = info.topology.keys().cloned().collect();
     let driver = CSINodeDriver {
@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_driver_is_listed_once_with_its_latest_words() {
+    fn driver_is_listed_once_with_its_latest_node_info() {
         let info = |node_id: &str, max_volumes| NodeInfo {
             node_id: node_id.into(),
             max_volumes,

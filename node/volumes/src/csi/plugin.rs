@@ -28,12 +28,12 @@ pub(super) struct Plugin {
     name: String,
     kubelet_dir: KubeletDir,
     socket: PathBuf,
-    /// Where the driver sees our directory.
+    /// The path under which the driver sees the agent's kubelet directory.
     root: PathBuf,
 }
 
 impl Plugin {
-    /// A driver that says that it is at `endpoint`, a path as it knows it.
+    /// Creates a client for the driver whose socket is at `endpoint`, a path as the driver knows it.
     pub(super) fn new(name: &str, kubelet_dir: &KubeletDir, endpoint: &str) -> Plugin {
         let (socket, root) = kubelet_dir.resolve(endpoint);
         Plugin {
@@ -56,7 +56,7 @@ impl Plugin {
         staging.map_or_else(String::new, |path| self.path(path))
     }
 
-    /// Makes one call, within its time.
+    /// Makes one call to the driver, with a timeout.
     async fn call<T, F>(
         &self,
         method: &'static str,

@@ -15,7 +15,7 @@ use super::plugin::Plugin;
 use crate::Volumes;
 use crate::driver::Driver;
 
-/// When a driver's object is looked at again that did not ask for anything.
+/// The interval at which a CSIDriver object that requests no periodic updates is read again.
 const RESYNC_PERIOD: Duration = Duration::from_secs(300);
 
 #[derive(Debug, thiserror::Error)]
@@ -41,7 +41,7 @@ struct RegisteredDriver {
 }
 
 impl Volumes {
-    /// What takes CSI plugins from the plugin manager.
+    /// Returns the handler through which the plugin manager registers CSI plugins.
     pub fn plugin_handler(self: &Arc<Self>) -> Arc<dyn Handler> {
         Arc::new(Registry {
             volumes: self.clone(),
@@ -136,7 +136,7 @@ impl Registered for RegisteredDriver {
     }
 }
 
-/// All versions 1.x of CSI suit each other.
+/// Returns whether a plugin supports any CSI version 1.x, all of which are compatible.
 fn supports_v1(versions: &[String]) -> bool {
     let is_first = |version: &String| {
         let number = version.trim_start_matches('v');
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_one_are_taken() {
+    fn plugins_with_any_csi_version_1_are_accepted() {
         let check = |versions: &[&str]| {
             let versions: Vec<String> = versions.iter().map(ToString::to_string).collect();
             supports_v1(&versions)

@@ -46,8 +46,9 @@ fn bind(source: &Path, target: &Path) -> nix::Result<()> {
     nix::mount::mount(NONE, target, NONE, again, NONE)
 }
 
-/// The kernel takes one page of options: names relative to a directory that all layers share leave space for hundreds of them. A
-/// thread of its own stands there, which no other part of the process notices.
+/// Mounts the layers as a read-only overlay at `target`. The kernel accepts only one page of options, so the layers are named relative to
+/// their common directory, which leaves space for hundreds. A separate thread changes into that directory, so that the rest of the process
+/// is not affected.
 fn overlay(layers: &[PathBuf], target: &Path) -> nix::Result<()> {
     let shared = shared_directory(layers);
     let names: Vec<String> = layers.iter().map(|l| relative(l, &shared)).collect();
@@ -81,7 +82,7 @@ fn shared_directory(layers: &[PathBuf]) -> PathBuf {
     shared
 }
 
-/// In the words of overlayfs, to which some characters mean something.
+/// Returns a layer's path relative to `shared`, with the characters escaped that are special to overlayfs.
 fn relative(layer: &Path, shared: &Path) -> String {
     let name = layer.strip_prefix(shared).unwrap_or(layer);
     let mut out = String::new();
@@ -99,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn layers_have_short_names() {
+    fn overlay_layers_are_named_relative_to_their_common_directory() {
         let check = |option: &str, expect: (&str, &[&str])| {
             let layers = lower_layers(&["index=off".into(), option.into()]);
             let shared = shared_directory(&layers);

@@ -11,7 +11,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
-/// What nothing else refers to is garbage to containerd, unless it has this label.
+/// The label that protects an object from containerd's garbage collection even if nothing refers to it.
 const GC_ROOT_LABEL: &str = "containerd.io/gc.root";
 
 #[derive(Clone, PartialEq, Message)]

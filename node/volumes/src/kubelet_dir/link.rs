@@ -25,7 +25,7 @@ const KUBELETS: [&str; 6] = [
 ];
 const ENABLED_UNITS: &str = "/etc/systemd/system/multi-user.target.wants";
 
-/// Why the path does not lead to the agent.
+/// The reason why `/var/lib/kubelet` is not linked to the agent's directory.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LinkError {
     #[error("the path leads to another agent, at {}", .0.display())]
@@ -48,7 +48,8 @@ impl LinkError {
     }
 }
 
-/// A kubelet that uses `path` or will use it. It would delete the directories of the agent's pods.
+/// Returns the name of a kubelet that uses `path` or will use it, if there is one. Such a kubelet would delete the directories of the
+/// agent's pods.
 pub(super) fn find_kubelet(path: &Path) -> Option<&'static str> {
     let running = processes().find_map(|(_, process)| {
         let name = std::fs::read_to_string(process.join("comm")).ok()?;
@@ -61,7 +62,7 @@ pub(super) fn find_kubelet(path: &Path) -> Option<&'static str> {
     running.or_else(|| KUBELETS.into_iter().find(is_enabled))
 }
 
-/// Leads `path` to `root`.
+/// Makes `path` a link to `root`.
 pub(super) fn ensure(
     path: &Path,
     root: &Path,
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn the_path_leads_to_one_agent() {
+    fn kubelet_path_is_linked_to_only_one_agent() {
         let directory = tempfile::tempdir().unwrap();
         let [first, second] = ["first", "second"].map(|name| agent(directory.path(), name));
         let path = directory.path().join("lib/kubelet");
@@ -202,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_must_stay_gets_a_link_for_each_part() {
+    fn kubelet_directory_that_cannot_be_replaced_gets_a_link_for_each_subdirectory() {
         let directory = tempfile::tempdir().unwrap();
         let (root, path) = (
             agent(directory.path(), "a"),

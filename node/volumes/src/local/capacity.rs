@@ -1,6 +1,6 @@
-//! How much of the node's disk may become volumes: what is free, less what pods, images and logs need. Pure.
+//! Computes how much of the node's disk is available for volumes: the free space, less what pods, images and logs need. Pure.
 //!
-//! An image takes its whole size at once, so what was promised to claims is not free any more.
+//! An image takes its whole size at once, so space that was promised to claims is no longer free.
 
 use node_core::thresholds::{Resource, Supply, Thresholds};
 use tonic::Status;
@@ -8,11 +8,11 @@ use tonic::Status;
 use crate::driver::Result;
 
 const MIB: u64 = 1 << 20;
-/// Above the eviction threshold, volumes leave twice that threshold free, up to this limit. By default they then stop where the
-/// collection of images begins, and a large pull evicts nobody.
+/// The maximum headroom. Volumes leave twice the eviction threshold free above that threshold, up to this limit. By default they then stop
+/// where image garbage collection begins, and a large pull evicts no pod.
 const MAX_HEADROOM_BYTES: u64 = 20 << 30;
 
-/// What volumes must leave alone.
+/// The disk space that volumes must leave free.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Reserved {
     pub(super) eviction: Thresholds,
@@ -43,12 +43,12 @@ impl Reserved {
         (pressure, pressure.saturating_mul(2).min(MAX_HEADROOM_BYTES))
     }
 
-    /// Refuses what would not leave the node its reserve.
+    /// Returns an error if allocating `bytes` would not leave the node its reserve.
     pub(super) fn admit(&self, disk: Supply, bytes: u64) -> Result<()> {
         Self::fit(bytes, self.capacity(disk))
     }
 
-    /// A restored volume may use the headroom, because its data would otherwise be lost.
+    /// Checks that `bytes` fit for a restored volume, which may use the headroom because its data would otherwise be lost.
     pub(super) fn admit_restored(&self, disk: Supply, bytes: u64) -> Result<()> {
         let (pressure, _) = self.threshold_and_headroom(disk.all);
         Self::fit(bytes, disk.free.saturating_sub(pressure + self.system))
@@ -66,7 +66,7 @@ impl Reserved {
     }
 }
 
-/// A claim's size as an image has it: whole MiB, at least what the file system needs.
+/// Rounds a claim's size up to the size of its image: whole MiB, and at least the `least` bytes that the file system needs.
 pub(super) fn rounded(bytes: u64, least: u64) -> Result<u64> {
     let whole = bytes.max(least).checked_next_multiple_of(MIB);
     // Files end at the largest signed number.
@@ -75,7 +75,7 @@ pub(super) fn rounded(bytes: u64, least: u64) -> Result<u64> {
         .ok_or_else(|| Status::invalid_argument(format!("{bytes} bytes are too many for a volume")))
 }
 
-/// In which unit an amount is shown: roughly, so that the same trouble has the same words a second later.
+/// Returns the unit, MiB or GiB, in which an amount is shown. It is coarse so that the same problem has the same message a second later.
 fn unit(bytes: u64) -> u64 {
     const GIB: u64 = 1 << 30;
     if bytes < 4 * GIB { MIB } else { GIB }
@@ -92,7 +92,7 @@ mod tests {
     const GIB: u64 = 1 << 30;
 
     #[test]
-    fn the_node_keeps_its_reserve() {
+    fn volume_capacity_leaves_the_node_its_reserve() {
         let check = |all: u64, free: u64, system: u64, expect: u64| {
             let eviction = "nodefs.available<5%".parse().expect("valid");
             let capacity = Reserved { eviction, system }.capacity(Supply { free, all });
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused_with_both_numbers() {
+    fn volume_that_does_not_fit_is_refused_with_requested_and_available_size() {
         let disk = Supply {
             free: 10 * GIB,
             all: 20 * GIB,
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_whole_and_possible() {
+    fn volume_sizes_are_rounded_to_whole_mib_and_overflow_is_rejected() {
         let check = |bytes, expect| assert_eq!(rounded(bytes, 16 * MIB).ok(), expect, "{bytes}");
         check(1, Some(16 * MIB));
         check(GIB, Some(GIB));

@@ -1,4 +1,4 @@
-//! What the leader, an administrator and the eviction manager ask about deleted volumes, and the loop that lets them expire.
+//! The operations on deleted volumes for the leader, an administrator and the eviction manager, and the loop that expires them.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ use crate::exec::blocking;
 /// How often the age of kept volumes and the free space beside them are checked.
 const CHECK_PERIOD: Duration = Duration::from_secs(10);
 
-/// For whom, and for how long, a deleted volume is kept.
+/// A request to keep a deleted volume: for which claim, and for how long.
 #[derive(Debug, Clone)]
 pub struct KeepRequest {
     /// `NAMESPACE/NAME` of the claim.
@@ -28,7 +28,7 @@ pub struct KeepRequest {
 }
 
 impl LocalVolumes {
-    /// From now on, the Node gets an Event for kept data that is removed before its time.
+    /// Sets the recorder through which the Node gets an Event when kept data is removed before its time.
     pub fn record_events(&self, recorder: Recorder) {
         let node = &self.current;
         node.kept
@@ -36,7 +36,7 @@ impl LocalVolumes {
             .get_or_init(|| (recorder, node.name.clone()));
     }
 
-    /// Deletes the volume, unless it is still in use, and keeps its data if that is possible. Returns until when.
+    /// Deletes the volume unless it is still in use, and keeps its data if possible. Returns the time until which the data is kept.
     pub async fn keep(&self, handle: &str, request: KeepRequest) -> Result<Option<Timestamp>> {
         let own = handle.to_string();
         self.work(handle, move |node| node.keep(&own, &request))

@@ -15,7 +15,7 @@ use crate::exec::{run, text};
 use crate::ownership;
 use crate::usage::{fs_usage, signed};
 
-/// Reads write nothing: databases look at no access times.
+/// The default mount option, with which reads cause no writes. Databases do not use access times.
 const DEFAULT_MOUNT_OPTIONS: &str = "noatime";
 
 #[async_trait]

@@ -18,18 +18,18 @@ use crate::exec::{outcome, outcome_with, run, text};
 const MIB: u64 = 1 << 20;
 /// How much of a file is read to find out how large its file system is, in bytes.
 const HEAD_BYTES: usize = 2048;
-/// Bit of CAP_SYS_RESOURCE, without which the kernel lets no ext4 grow that is mounted.
+/// The bit number of `CAP_SYS_RESOURCE`, without which the kernel does not expand a mounted ext4.
 const SYS_RESOURCE: u32 = 24;
 
 /// One type of file system.
 pub(super) struct Kind {
-    /// As `fsType` has it.
+    /// The name of the file system type, as `fsType` has it.
     pub(super) name: &'static str,
-    /// The smallest that its tools make.
+    /// The size in bytes of the smallest file system that this type's tools can create.
     pub(super) least_bytes: u64,
-    /// What makes it. Nothing is given back to the host below: the blocks were reserved.
+    /// The program and arguments that create the file system. They discard no blocks to the host, since the blocks were reserved.
     make: (&'static str, &'static [&'static str]),
-    /// How many bytes the file system counts as its own, by what stands at its beginning.
+    /// The function that reads the file system's size in bytes from the beginning of its image.
     size: fn(&[u8]) -> Option<u64>,
 }
 
@@ -74,7 +74,7 @@ pub(super) fn kind(name: &str) -> Result<&'static Kind> {
     })
 }
 
-/// The type for those who ask for none: ext4, or what grows in use where ext4 cannot.
+/// Returns the default file system type for a volume of this size: ext4, or xfs if only that can be expanded while it is in use.
 pub(super) fn usual(bytes: u64) -> &'static Kind {
     let [ext4, xfs] = &KINDS;
     let has_tools = || {
@@ -105,8 +105,8 @@ impl Kind {
         run(program, &all).map(drop)
     }
 
-    /// Makes a file system ready that nobody has mounted: repairs what a crash left, and lets it fill its file. Returns whether it must
-    /// `expand` once it is mounted.
+    /// Prepares an unmounted file system: repairs what a crash left, and grows it to fill its file. Returns whether it still needs `expand`
+    /// once it is mounted.
     pub(super) fn prepare(&self, image: &Path) -> Result<bool> {
         if self.name != "ext4" {
             // xfs repairs itself when it is mounted, and grows only then.
@@ -124,7 +124,7 @@ impl Kind {
         Ok(false)
     }
 
-    /// The byte ranges that the file system does not use. None are known for xfs. Nobody may have it mounted.
+    /// Returns the byte ranges that the file system does not use; none are known for xfs. The file system must not be mounted.
     pub(super) fn free_ranges(&self, image: &Path) -> Result<Vec<Range<u64>>> {
         if self.name != "ext4" {
             return Ok(Vec::new());
@@ -133,7 +133,7 @@ impl Kind {
         Ok(free_ranges_in(&run("dumpe2fs", &[text(image)?])?).unwrap_or_default())
     }
 
-    /// Whether the file has space for more than the file system counts as its own.
+    /// Returns whether the image file is larger than the file system in it.
     fn needs_expansion(&self, image: &Path) -> Result<bool> {
         let read = || {
             let file = File::open(image)?;
@@ -154,13 +154,13 @@ impl Kind {
         Ok(own + MIB <= all)
     }
 
-    /// See [`expand_mounted`].
+    /// Grows a mounted file system to fill its device; see [`expand_mounted`].
     pub(super) fn expand(&self, device: &Path, mounted_at: &Path) -> Result<()> {
         expand_mounted(self.name, device, mounted_at)
     }
 }
 
-/// Lets a mounted file system fill its device. Fails with `Unavailable` where the kernel allows that only to one that is not mounted.
+/// Grows a mounted file system to fill its device. Fails with `Unavailable` if the kernel allows that only while it is unmounted.
 pub(crate) fn expand_mounted(fs_type: &str, device: &Path, mounted_at: &Path) -> Result<()> {
     match fs_type {
         "xfs" => run("xfs_growfs", &["-d", text(mounted_at)?]).map(drop),
@@ -178,7 +178,7 @@ pub(crate) fn expand_mounted(fs_type: &str, device: &Path, mounted_at: &Path) ->
     }
 }
 
-/// Keeps all others from an image that nobody has mounted: programs that have outlived their agent may be at work on it.
+/// Locks an unmounted image exclusively, since programs that have outlived their agent may still be working on it.
 fn lock(image: &Path) -> Result<File> {
     let message = |error: &dyn std::fmt::Display| format!("{}: {error}", image.display());
     let file = File::open(image).map_err(|error| Status::internal(message(&error)))?;
@@ -200,7 +200,8 @@ fn check(locked: &File, arguments: &[&str]) -> Result<()> {
     }
 }
 
-/// Reads the output of dumpe2fs. None unless the file system was unmounted cleanly: its journal may hold blocks that look free.
+/// Parses the free byte ranges from the output of dumpe2fs. Returns `None` unless the file system was unmounted cleanly, since its journal
+/// may hold blocks that look free.
 fn free_ranges_in(dump: &str) -> Option<Vec<Range<u64>>> {
     let field = |name| {
         dump.lines()
@@ -233,7 +234,7 @@ fn little_endian(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u32::from_le_bytes(four).into())
 }
 
-/// Its superblock begins at byte 1024.
+/// Reads the size of an ext4 file system from its superblock, which begins at byte 1024.
 fn ext4_size(head: &[u8]) -> Option<u64> {
     const MAGIC: [u8; 2] = [0x53, 0xef];
     const WIDE: u64 = 0x80;
@@ -264,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn types_that_are_not_possible_are_refused_with_those_that_are() {
+    fn unsupported_file_system_type_error_lists_the_supported_types() {
         assert_eq!(kind("xfs").map(|k| k.name).ok(), Some("xfs"));
         let refused = kind("btrfs").err().expect("refused");
         assert_eq!(
@@ -286,9 +287,9 @@ mod tests {
         }
     }
 
-    /// Each is made as its row says, and found to be as large as its file.
+    /// Each file system type is created with its own tool, and its size must equal that of its file.
     #[test]
-    fn sizes_are_read_as_the_tools_write_them() {
+    fn file_system_sizes_are_read_as_the_tools_write_them() {
         let directory = tempfile::tempdir().expect("a directory");
         let image = directory.path().join("image");
         for kind in &KINDS {

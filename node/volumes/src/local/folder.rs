@@ -22,32 +22,32 @@ const GONE: &str = ".gone-";
 /// Holds the folders of deleted volumes that are kept. Agents before 0.4, which would never free that space, remove it at their start
 /// because of its prefix. No handle begins with `_`.
 const KEPT: &str = ".gone-_kept";
-/// As names of PersistentVolumes.
+/// The maximum length of a volume handle in bytes, the same as for the names of PersistentVolumes.
 const MAX_HANDLE_BYTES: usize = 253;
 
 /// What is known of a volume besides its data.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Description {
-    /// What the claim was promised.
+    /// The size in bytes that the claim was promised.
     pub(super) bytes: u64,
-    /// None: a raw device.
+    /// The file system type, or `None` for a raw device.
     pub(super) fs_type: Option<String>,
-    /// `NAMESPACE/NAME` of the claim that it was made for: whoever looks here for lost data reads this.
+    /// `NAMESPACE/NAME` of the claim that the volume was created for, so that somebody who looks for lost data can identify it.
     #[serde(default)]
     pub(super) claim: String,
-    /// The quota that holds it to its size; none for an image, which cannot grow by itself.
+    /// The project quota that limits the volume's size; `None` for an image, which cannot grow by itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) project: Option<u32>,
-    /// Whether a pod may have written to it.
+    /// Whether a pod may have written to the volume.
     #[serde(default)]
     pub(super) used: bool,
-    /// Set from its deletion until a pod uses it again.
+    /// The volume's deletion, which is set from then until a pod uses the volume again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) deletion: Option<Deletion>,
 }
 
-/// Which claim can get a deleted volume back, and until when.
+/// The deletion of a kept volume: which claim can restore it, and until when.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Deletion {
@@ -61,7 +61,7 @@ pub(super) struct Folders {
     root: PathBuf,
 }
 
-/// The status for an error at this path.
+/// Returns a function that converts an I/O error at this path to a gRPC status.
 pub(super) fn failed(path: &Path) -> impl Fn(io::Error) -> Status {
     let path = path.display().to_string();
     move |error| match error.kind() {
@@ -80,7 +80,7 @@ fn sync(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Between two steps the machine may go down; tests make it go down here.
+/// Marks a point between two steps at which the machine may crash. Tests inject crashes here.
 fn step() -> io::Result<()> {
     #[cfg(test)]
     tests::perhaps_crash()?;
@@ -88,7 +88,7 @@ fn step() -> io::Result<()> {
 }
 
 impl Folders {
-    /// Folders below `root`, which is made where it is missing; only the administrator may look into it.
+    /// Opens the volume folders below `root`, which is created if it is missing. Only the administrator may read it.
     pub(super) fn open(root: &Path) -> Result<Folders> {
         let mut private = DirBuilder::new();
         private.recursive(true).mode(0o700);
@@ -139,13 +139,13 @@ impl Folders {
         }
     }
 
-    /// The volume's description.
+    /// Returns the volume's description, or a `NotFound` error if there is no such volume.
     pub(super) fn existing(&self, handle: &str) -> Result<Description> {
         let absent = || Status::not_found(format!("volume {handle} is not on this node"));
         self.read(handle)?.ok_or_else(absent)
     }
 
-    /// The names of all entries, not only those of volumes.
+    /// Returns the names of all entries in the root folder, including entries that are not volumes.
     pub(super) fn handles(&self) -> impl Iterator<Item = String> {
         let entries = std::fs::read_dir(&self.root)
             .into_iter()
@@ -160,7 +160,7 @@ impl Folders {
         self.handles().filter_map(one).collect()
     }
 
-    /// Makes a volume that is not there yet; `fill` puts its data into the folder, and onto the disk.
+    /// Creates a volume that does not exist yet. `fill` writes its data into the folder, and syncs it to the disk.
     pub(super) fn create(
         &self,
         handle: &str,
@@ -220,7 +220,7 @@ impl Folders {
         work().map_err(failed(&from))
     }
 
-    /// Removes a volume with all that it holds; one that is not there is gone already.
+    /// Removes a volume with all its data. It is not an error if the volume does not exist.
     pub(super) fn remove(&self, handle: &str) -> Result<()> {
         let (location, gone) = (
             self.path(handle)?,
@@ -241,7 +241,7 @@ impl Folders {
         work().map_err(failed(&location))
     }
 
-    /// Removes what a crash has left half made or half removed. To be called before anything else is.
+    /// Removes the volumes that a crash has left half created or half removed. It must be called before any other method.
     pub(super) fn sweep(&self) -> io::Result<()> {
         for entry in std::fs::read_dir(&self.root)? {
             let entry = entry?;
@@ -261,7 +261,7 @@ impl Folders {
     }
 }
 
-/// A crash leaves the old text or the new one.
+/// Writes a volume's description atomically, so that a crash leaves either the old text or the new one.
 fn write(folder: &Path, description: &Description) -> io::Result<()> {
     let mut draft = atomic_file::Draft::create(&folder.join(DESCRIPTION), 0o600)?;
     draft.append(&serde_json::to_vec_pretty(description)?)?;

@@ -1,11 +1,11 @@
-//! The machine goes down between any two steps of making, describing and removing a volume.
+//! Tests in which the machine crashes between any two steps of creating, describing and removing a volume.
 
 use std::cell::Cell;
 
 use super::*;
 
 thread_local! {
-    /// Steps until the machine goes down; none: it stays up.
+    /// The number of steps until the simulated crash; `None` for no crash.
     static STEPS_LEFT: Cell<Option<usize>> = const { Cell::new(None) };
 }
 
@@ -66,7 +66,7 @@ fn with_crashes(
 }
 
 #[test]
-fn a_volume_is_there_whole_or_not_at_all() {
+fn volume_is_created_completely_or_not_at_all_despite_a_crash() {
     let make = |folders: &Folders| match folders.read("v")? {
         Some(_) => Ok(()),
         None => folders.create("v", &description(1), fill),
@@ -78,7 +78,7 @@ fn a_volume_is_there_whole_or_not_at_all() {
 }
 
 #[test]
-fn a_description_is_the_old_or_the_new_one() {
+fn volume_description_is_old_or_new_after_a_crash() {
     let made = |folders: &Folders| folders.create("v", &description(1), fill).expect("made");
     let expand = |folders: &Folders| folders.describe("v", &description(2));
     let either = |found: Option<Description>| {
@@ -88,7 +88,7 @@ fn a_description_is_the_old_or_the_new_one() {
 }
 
 #[test]
-fn a_volume_that_was_removed_is_gone() {
+fn volume_removal_leaves_no_partial_volume_after_a_crash() {
     let made = |folders: &Folders| folders.create("v", &description(1), fill).expect("made");
     with_crashes(made, |folders| folders.remove("v"), |_| {});
 }

@@ -1,4 +1,5 @@
-//! The file behind a volume: made once, with all its blocks reserved until the volume is deleted. It must not know what is in it.
+//! The image file behind a volume. It is created once, and all its blocks stay reserved until the volume is deleted. This module must not
+//! know what is in it.
 
 use std::fs::File;
 use std::io;
@@ -15,7 +16,7 @@ use tonic::Status;
 use super::folder;
 use crate::driver::Result;
 
-/// Makes an empty file. One that is there is somebody's data.
+/// Creates an empty image file. Fails if the file exists, since it then holds somebody's data.
 pub(super) fn create(image: &Path) -> Result<()> {
     let mut new = File::options();
     let new = new.write(true).create_new(true).mode(0o600).open(image);
@@ -27,7 +28,7 @@ pub(super) fn create(image: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Lets the file have all its blocks, if `admit` agrees to so many new bytes. What it has already stays.
+/// Allocates all blocks of an image file up to `bytes`, if `admit` accepts the number of new bytes. Blocks that the file already has stay.
 pub(super) fn reserve(
     image: &Path,
     bytes: u64,
@@ -53,7 +54,8 @@ pub(super) fn reserve(
     file.sync_all().map_err(failed)
 }
 
-/// Gives back the blocks in `free`, and those that were never written. The file keeps its size. No loop device may have it.
+/// Releases an image's blocks in `free`, and those that were never written. The file keeps its size. It must not be attached to a loop
+/// device.
 pub(super) fn release_unused(image: &Path, free: &[Range<u64>]) -> io::Result<()> {
     let file = File::options().write(true).open(image)?;
     file.sync_all()?;

@@ -1,6 +1,6 @@
 //! Deleted volumes that the node keeps for a while, so that the deletion of their claim can be undone (ADR 0124).
 //!
-//! A volume's folder is renamed into its directory's folder for kept volumes, and back. `retention` decides which of them go.
+//! A volume's folder is renamed into its directory's folder for kept volumes, and back. `retention` decides which of them are removed.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -21,29 +21,29 @@ use crate::usage::fs_usage;
 /// A deleted volume whose data is still there.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct KeptVolume {
-    /// The position of its directory among the node's.
+    /// The index of the volume's directory among the node's volume directories.
     pub(super) root: usize,
     pub(super) device: Option<u64>,
     pub(super) handle: String,
-    /// `NAMESPACE/NAME`.
+    /// `NAMESPACE/NAME` of the volume's claim.
     pub(super) claim: String,
     pub(super) deletion: Deletion,
     pub(super) project: Option<u32>,
-    /// What its removal frees on the disk.
+    /// The bytes that removing the volume frees on the disk.
     pub(super) bytes: u64,
     pub(super) inodes: u64,
-    /// The part of its quota that it does not use. That space is promised to it again when it is restored.
+    /// The part of the volume's quota that it does not use. That space is promised to it again when it is restored.
     pub(super) unused_quota: u64,
 }
 
 /// The kept volumes of all directories, which may share a disk.
 pub(super) struct Kept {
     roots: Vec<Folders>,
-    /// Held while a volume comes or goes.
+    /// The lock that is held while a kept volume is added, restored or removed.
     lock: Mutex<()>,
-    /// Shared with all directories.
+    /// The notification of capacity changes, which is shared with all volume directories.
     pub(super) changed: Arc<Notify>,
-    /// With the name of the node.
+    /// The recorder of Events, with the name of the node.
     pub(super) recorder: OnceLock<(Recorder, String)>,
 }
 
@@ -61,7 +61,7 @@ impl Kept {
         }
     }
 
-    /// In the order of their deletion.
+    /// Returns all kept volumes, in the order of their deletion.
     pub(super) fn all(&self) -> Vec<KeptVolume> {
         let mut all = Vec::new();
         for (root, folders) in self.roots.iter().enumerate() {
@@ -72,14 +72,14 @@ impl Kept {
         all
     }
 
-    /// Those on the file system of `path`.
+    /// Returns the kept volumes on the file system of `path`.
     pub(super) fn beside(&self, path: &Path) -> Vec<KeptVolume> {
         let (mut all, device) = (self.all(), device_of(path));
         all.retain(|volume| volume.device == device);
         all
     }
 
-    /// Moves a volume here whose description has its deletion.
+    /// Moves a volume from `from` to the kept volumes. Its description must already record its deletion.
     pub(super) fn add(&self, from: &Folders, handle: &str) -> Result<()> {
         self.remove("another volume of its name was deleted", |mut all| {
             all.retain(|volume| volume.handle == handle);
@@ -90,7 +90,7 @@ impl Kept {
         from.move_to(handle, &Folders::kept_in(from.root()))
     }
 
-    /// Moves a volume back, unless it was removed meanwhile.
+    /// Moves a kept volume back to `to`, unless it was removed meanwhile.
     pub(super) fn restore(&self, volume: &KeptVolume, to: &Folders) -> Result<()> {
         let _held = self.lock.lock();
         let (folders, handle) = (&self.roots[volume.root], &volume.handle);
@@ -120,7 +120,8 @@ impl Kept {
         outcome.map(|()| chosen)
     }
 
-    /// Deletes the oldest on the file system of `path`, until their `size` adds up to `needed`. Returns whether there was any.
+    /// Deletes the oldest kept volumes on the file system of `path`, until their `size` adds up to `needed`. Returns whether it deleted
+    /// any.
     pub(super) fn free(
         &self,
         path: &Path,
@@ -138,7 +139,8 @@ impl Kept {
         Ok(!removed?.is_empty())
     }
 
-    /// Frees `needed` bytes on the file system of `path` for a volume of `claim`. Deletes nothing if that claim has to wait.
+    /// Deletes kept volumes to free `needed` bytes on the file system of `path` for a volume of `claim`. Deletes nothing if that claim has
+    /// to wait for volumes that must be spared.
     pub(super) fn make_room(&self, path: &Path, needed: u64, claim: &str) -> Result<()> {
         if needed == 0 {
             return Ok(());

@@ -1,7 +1,7 @@
-//! Loop devices: a file as a disk.
+//! Loop devices, which present a file as a disk.
 //!
-//! The kernel knows which file stands behind which device, so nothing is noted elsewhere: what an agent attached, the next one finds. A
-//! device that nobody has open may get another file at any moment, so whoever works on one holds it.
+//! The kernel knows which file backs which device, so nothing is recorded elsewhere, and the next agent finds what an earlier one attached.
+//! A device that nobody has open may get another file at any moment, so it must be held open during any operation on it.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -14,14 +14,14 @@ use crate::exec::{run, text};
 
 const BLOCK_DEVICES: &str = "/sys/block";
 
-/// A device that stays its file's as long as this lives.
+/// An open loop device, which stays attached to its file as long as this value lives.
 #[derive(Debug)]
 pub(super) struct LoopDevice {
     pub(super) device: PathBuf,
     _open: File,
 }
 
-/// Devices and the files behind them, of all files below `root`.
+/// Returns the loop devices that are attached to files below `root`, each with its file.
 pub fn below(root: &Path) -> Vec<(PathBuf, PathBuf)> {
     let entries = std::fs::read_dir(BLOCK_DEVICES);
     let entries = entries.into_iter().flatten().flatten();
@@ -45,7 +45,7 @@ pub(super) fn of(file: &Path) -> Option<PathBuf> {
     below(file).into_iter().next().map(|(device, _)| device)
 }
 
-/// Holds the device, if the file is behind it still.
+/// Opens the loop device, if it is still attached to `file`.
 fn hold(device: &Path, file: &Path) -> Result<Option<LoopDevice>> {
     let open = match File::open(device) {
         // It is just being freed.
@@ -81,7 +81,8 @@ fn attach_new_device(file: &Path) -> Result<PathBuf> {
     Ok(device)
 }
 
-/// Blocks that a file system frees stay the file's: `fstrim` would give them back to the host, where others take them.
+/// Keeps the blocks that a file system frees allocated to its backing file. Otherwise `fstrim` would release them to the host, where others
+/// could take them.
 fn keep_blocks(device: &Path) {
     let name = device.file_name().unwrap_or_default();
     let limit = Path::new(BLOCK_DEVICES).join(name);
@@ -90,12 +91,12 @@ fn keep_blocks(device: &Path) {
     }
 }
 
-/// Lets the device be as large as its file.
+/// Resizes the loop device to the size of its file.
 pub(super) fn resize(device: &Path) -> Result<()> {
     run("losetup", &["--set-capacity", text(device)?]).map(drop)
 }
 
-/// Frees the device, if the file is behind it still: now, or as soon as nobody has it open.
+/// Detaches the loop device if it is still attached to `file`: now, or as soon as nobody has it open.
 pub fn detach(device: &Path, file: &Path) -> Result<()> {
     match hold(device, file)? {
         Some(attached) => run("losetup", &["--detach", text(&attached.device)?]).map(drop),

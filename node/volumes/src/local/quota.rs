@@ -1,5 +1,5 @@
-//! Project quotas: a directory that may hold so much and no more, where the administrator has switched them on for the disk
-//! (`prjquota`). Such a volume needs no file system of its own.
+//! Project quotas, which limit the size of a directory if the administrator has enabled them for the disk (`prjquota`). Such a volume needs
+//! no file system of its own.
 
 use std::path::{Path, PathBuf};
 
@@ -9,11 +9,11 @@ use node_io::find_program;
 use crate::driver::Result;
 use crate::exec::{run, text};
 
-/// What mount options say that projects are counted and held to their limits, on ext4 and on xfs.
+/// The mount options that enable and enforce project quotas, on ext4 and on xfs.
 const QUOTA_OPTIONS: [&str; 2] = ["prjquota", "pquota"];
-/// Mark directories with their project, and set its limit.
+/// The programs that assign a directory to its project, and set the project's limit.
 const TOOLS: [&str; 2] = ["chattr", "setquota"];
-/// Projects are numbered from here on: below are those of users, and of other programs that number them.
+/// The first project id that volumes use. Lower ids are left to users and to other programs that assign project ids.
 pub(super) const FIRST_PROJECT: u32 = 1_480_000_000;
 
 /// The quotas of one disk.
@@ -24,7 +24,7 @@ pub(super) struct Quotas {
 }
 
 impl Quotas {
-    /// Those of the disk on which a directory is, if they are switched on and there is what sets them.
+    /// Returns the project quotas of the disk that holds `directory`, if they are enabled and the tools to set them are installed.
     pub(super) fn of(directory: &Path) -> Option<Quotas> {
         let all = mounts::below(Path::new("/")).ok()?;
         let over = all.into_iter().filter(|m| directory.starts_with(&m.point));
@@ -37,13 +37,13 @@ impl Quotas {
         })
     }
 
-    /// Counts all that comes into an empty directory from now on as the project's.
+    /// Assigns an empty directory to a project, so that everything created in it counts towards that project's quota.
     pub(super) fn mark(&self, directory: &Path, project: u32) -> Result<()> {
         let project = project.to_string();
         run("chattr", &["-p", &project, "+P", text(directory)?]).map(drop)
     }
 
-    /// Lets the project have so many bytes; 0 is no limit.
+    /// Sets a project's quota to `bytes`; 0 means no limit.
     pub(super) fn limit(&self, project: u32, bytes: u64) -> Result<()> {
         let (project, blocks) = (project.to_string(), (bytes / 1024).to_string());
         let disk = text(&self.mounted_at)?;

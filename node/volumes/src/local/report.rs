@@ -15,22 +15,25 @@ use tokio_util::sync::CancellationToken;
 
 use super::{LocalVolumes, Node};
 
-/// Bytes that new volumes may take.
+/// The Node annotation with the bytes that are available for new volumes.
 const CAPACITY_ANNOTATION: &str = "local.xebec.io/room";
-/// Volumes that no pod ever had, joined by commas. Nobody may know of them any more: a leader went down before it could write down
-/// what it had asked for.
+/// The Node annotation that lists the volumes that no pod has ever used, separated by commas. They may be orphaned, if a leader went down
+/// before it could record what it had requested.
 const UNUSED: &str = "local.xebec.io/unused-volumes";
-/// The other volumes as `HANDLE=NAMESPACE/CLAIM`, joined by commas. The leader warns of those without a PersistentVolume.
+/// The Node annotation that lists the volumes that pods have used, as `HANDLE=NAMESPACE/CLAIM` separated by commas. The leader warns of
+/// those without a PersistentVolume.
 const USED: &str = "local.xebec.io/used-volumes";
-/// Deleted volumes whose data is kept, as `NAMESPACE/CLAIM/UID=UNTIL`, joined by commas. An undo finds them by it.
+/// The Node annotation that lists the deleted volumes whose data is kept, as `NAMESPACE/CLAIM/UID=UNTIL` separated by commas. An undo finds
+/// the volumes through it.
 const KEPT: &str = "local.xebec.io/kept-volumes";
-/// A Node's annotations hold 256 KiB in all.
+/// The maximum number of used volumes that the annotation lists, since a Node's annotations hold 256 KiB in total.
 const MAX_USED: usize = 400;
-/// How often the disk is looked at: images, logs and pods fill it as well.
+/// How often the disk's free space is checked, since images, logs and pods fill it as well.
 const LOOK_PERIOD: Duration = Duration::from_secs(60);
-/// Volumes come in groups, and are used at once: all that happens within this time is reported together.
+/// The window within which changes are reported together, since volumes are created in groups and used at once.
 const BATCH_WINDOW: Duration = Duration::from_secs(1);
-/// A change of less than this share of the capacity is not reported, nor one of less than so many bytes.
+/// The divisor of the capacity that gives the smallest change that is reported. A change of less than `MIN_CHANGE_BYTES` is not reported
+/// either.
 const MIN_CHANGE_DIVISOR: u64 = 16;
 const MIN_CHANGE_BYTES: u64 = 256 << 20;
 
@@ -42,7 +45,7 @@ pub struct Dependencies {
     pub node: watch::Sender<Arc<NodeObject>>,
 }
 
-/// What is reported.
+/// The capacity and the lists of volumes that the node reports in its annotations.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct CapacityReport {
     capacity: u64,
@@ -51,7 +54,8 @@ struct CapacityReport {
     kept: String,
 }
 
-/// Keeps the annotations true until `stop`, and sends to `reserved` the bytes that volumes take from pods' ephemeral storage.
+/// Keeps the Node's volume annotations up to date until `stop`, and sends to `reserved` the bytes that volumes take from pods' ephemeral
+/// storage.
 pub async fn publish_capacity(
     deps: std::sync::Arc<Dependencies>,
     reserved: watch::Sender<u64>,
@@ -137,7 +141,7 @@ impl CapacityReport {
         })
     }
 
-    /// Whether this is worth a write.
+    /// Returns whether this report differs enough from the `reported` one to be written.
     fn is_significant(&self, reported: Option<&CapacityReport>) -> bool {
         reported.is_none_or(|reported| {
             let change = self.capacity.abs_diff(reported.capacity);
@@ -158,7 +162,7 @@ mod tests {
     const GIB: u64 = 1 << 30;
 
     #[test]
-    fn small_changes_are_not_written() {
+    fn small_capacity_changes_are_not_written() {
         let report = |capacity, unused: &str| CapacityReport {
             capacity,
             unused: unused.into(),

@@ -1,4 +1,4 @@
-//! Which kept volumes go: by age, by number, and for their space. Pure; lists are in the order of deletion.
+//! Decides which kept volumes are removed: by age, by number, and to free their space. Pure; lists are in the order of deletion.
 
 use std::time::{Duration, Instant};
 
@@ -6,15 +6,15 @@ use jiff::Timestamp;
 
 use super::kept::KeptVolume;
 
-/// Each takes about 80 bytes in an annotation of the Node.
+/// The maximum number of kept volumes. Each takes about 80 bytes in an annotation of the Node.
 const MAX_KEPT: usize = 200;
-/// How long a volume stays that expired while the agent was down, or through a step of the clock. Its claim may be back already, and
-/// the clock may be wrong.
+/// How long a volume is still kept if it expired while the agent was down, or through a jump of the clock. Its claim may be back already,
+/// and the clock may be wrong.
 const GRACE: Duration = Duration::from_secs(1800);
-/// A clock that gains more than this between two looks has stepped.
+/// The amount that the wall clock may gain between two checks before it counts as having jumped.
 const MAX_DRIFT: Duration = Duration::from_secs(60);
 
-/// The volume that must go before another is kept: the oldest of the namespace that has the most.
+/// Returns the volume that must be removed before another is kept: the oldest of the namespace that has the most.
 pub(super) fn over_limit(all: Vec<KeptVolume>) -> Vec<KeptVolume> {
     if all.len() < MAX_KEPT {
         return Vec::new();
@@ -70,10 +70,10 @@ pub(super) fn matches(pattern: &str, volume: &KeptVolume) -> bool {
         || pattern.strip_suffix("/*") == Some(namespace(volume))
 }
 
-/// Says which times have passed.
+/// Decides which expiry times have passed, allowing for restarts and jumps of the clock.
 #[derive(Clone, Copy)]
 pub(super) struct Expiry {
-    /// Both clocks at the agent's start, or after the last step.
+    /// The wall clock and the monotonic clock at the agent's start, or after the last jump of the clock.
     steady_since: (Timestamp, Instant),
     now: (Timestamp, Instant),
 }
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_give_their_space_and_no_more_than_needed() {
+    fn oldest_kept_volumes_are_removed_for_space_and_no_more_than_needed() {
         let check = |needed: u64, expect: &[u64]| {
             let all = [0, 2, 3, 50, 4].map(|bytes| volume("", bytes)).into();
             let freed = to_free(all, needed, |volume| volume.bytes);
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_successor_spares_the_volumes_of_its_namespace() {
+    fn recreated_claim_spares_the_kept_volumes_of_its_namespace() {
         let all = ["shop/db", "shop/logs", "ci/db"].map(|claim| volume(claim, 1));
         for (claim, spared) in [("shop/db", 2), ("ci/db", 1), ("shop/new", 0), ("", 0)] {
             assert_eq!(spared_by(claim, all.to_vec()).0.len(), spared, "{claim}");
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_namespace_pushes_out_only_its_own_volumes() {
+    fn busy_namespace_displaces_only_its_own_kept_volumes() {
         let mut all = vec![volume("shop/db", 1), volume("ci/first", 1)];
         all.resize(MAX_KEPT - 1, volume("ci/later", 1));
         assert_eq!(over_limit(all.clone()), []);

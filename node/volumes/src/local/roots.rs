@@ -14,7 +14,7 @@ use super::DIRECTORY;
 use super::folder::{Folders, failed, volumes_in};
 use crate::driver::Result;
 
-/// In the agent's directory, a path on each line.
+/// The file in the agent's directory that lists the volume directories in use, one path per line.
 const RECORD: &str = "storage-paths";
 const MARKER: &str = ".xebec-volumes";
 
@@ -42,7 +42,8 @@ pub fn outside_volumes(agent_dir: &Path) -> Vec<PathBuf> {
 /// Deletes the kept data of deleted volumes, also outside the data directory. The agent must not be running.
 ///
 /// # Errors
-/// Some of it is still there.
+///
+/// Fails if some of the data could not be deleted.
 pub fn remove_kept_volumes(agent_dir: &Path) -> io::Result<()> {
     let mut roots = recorded(agent_dir)?;
     roots.push(agent_dir.join(DIRECTORY));
@@ -50,7 +51,7 @@ pub fn remove_kept_volumes(agent_dir: &Path) -> io::Result<()> {
     roots.iter().try_for_each(remove)
 }
 
-/// The directory for new volumes, then the others; each once, whatever links lead to it.
+/// Returns the directory for new volumes, followed by the earlier directories. Each appears once, even if several links lead to it.
 pub(super) fn open(agent_dir: &Path, configured: Option<&Path>) -> Result<Vec<PathBuf>> {
     let record = agent_dir.join(RECORD);
     let before = recorded(agent_dir).map_err(failed(&record))?;

@@ -1,4 +1,4 @@
-//! Volumes on real loop devices, on a small disk of their own: what fills up, grows, and is left behind.
+//! Tests of volumes on real loop devices, on a small disk of their own: filling them up, expanding them, and cleaning up leftovers.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -15,7 +15,7 @@ mod quotas;
 
 const MIB: u64 = 1 << 20;
 
-/// Says why nothing can be tried here.
+/// Returns the reason why these tests cannot run on this machine, if there is one.
 fn missing() -> Option<String> {
     if !nix::unistd::geteuid().is_root() {
         return Some("it must run as root".into());
@@ -70,7 +70,7 @@ impl Fixture {
         }
     }
 
-    /// What an agent does for a pod.
+    /// Makes a volume available to a pod, as an agent does.
     async fn give(&self, volume: &VolumeUse, pod: &str) -> Target {
         let target = self.target(pod, &volume.handle);
         let staging = target.staging.clone().expect("staged");
@@ -79,7 +79,8 @@ impl Fixture {
         target
     }
 
-    /// And after it, while another process has a copy of the mounts, as one that `ip netns exec` starts.
+    /// Takes a volume away from a pod as an agent does, while another process has a copy of the mounts, like one that `ip netns exec`
+    /// starts.
     async fn take(&self, volume: &VolumeUse, target: &Target) {
         let mut other = std::process::Command::new("unshare")
             .args(["--mount", "sh", "-c", "echo; exec cat"])
@@ -102,7 +103,8 @@ impl Fixture {
         other.wait().expect("it ends with its input");
     }
 
-    /// The kernel may free a device a moment late: another `losetup` has it open, or a copy of its mount is just ending.
+    /// Waits until a volume's loop device is freed. The kernel may free it a moment late, if another `losetup` has it open or a copy of its
+    /// mount is just ending.
     async fn is_freed(&self, handle: &str) {
         let limit = Instant::now() + Duration::from_secs(10);
         while let Some(device) = loop_device::of(&self.image(handle)) {
@@ -111,7 +113,7 @@ impl Fixture {
         }
     }
 
-    /// Nothing is mounted, attached or kept any more.
+    /// Asserts that nothing is mounted, attached or kept any more.
     fn is_clean(&self) {
         let root = self.root();
         assert_eq!(mounts::below(&root).expect("mountinfo"), []);
@@ -122,7 +124,7 @@ impl Fixture {
 }
 
 impl Drop for Fixture {
-    /// A test that failed leaves no device behind.
+    /// Cleans up, so that even a failed test leaves no loop device behind.
     fn drop(&mut self) {
         let root = self.root();
         let _ = mounts::unmount_below(&root);
@@ -170,7 +172,7 @@ fn mounted() -> AccessType {
     }
 }
 
-/// Writes until the end or the first error.
+/// Writes `mib` MiB to a file, stopping at the first error.
 fn write(path: &Path, mib: u64) -> std::io::Result<()> {
     let mut file = File::create(path)?;
     let block = vec![7; MIB as usize];
@@ -179,7 +181,7 @@ fn write(path: &Path, mib: u64) -> std::io::Result<()> {
 }
 
 #[tokio::test]
-async fn a_full_volume_hurts_nobody_else() {
+async fn full_volume_does_not_affect_others() {
     let Some(fixture) = Fixture::new() else {
         return;
     };
@@ -261,7 +263,7 @@ async fn a_volume_grows_in_use_or_with_its_next_pod() {
 
 /// An agent that restarts finds volumes in use, and what its predecessor did not end.
 #[tokio::test]
-async fn a_new_agent_takes_over() {
+async fn new_agent_takes_over_volumes_in_use_and_unfinished_operations() {
     let Some(mut fixture) = Fixture::new() else {
         return;
     };
@@ -293,7 +295,7 @@ async fn a_new_agent_takes_over() {
 }
 
 #[tokio::test]
-async fn a_raw_device_is_the_volumes_own() {
+async fn raw_block_volume_is_given_as_a_device_and_cannot_be_mounted() {
     let Some(fixture) = Fixture::new() else {
         return;
     };
@@ -340,7 +342,7 @@ async fn a_raw_device_is_the_volumes_own() {
     fixture.is_clean();
 }
 
-/// A pod would take an empty one in its place for the volume.
+/// A pod would mistake an empty replacement image for its volume.
 #[tokio::test]
 async fn an_image_that_is_lost_is_not_recreated() {
     let Some(fixture) = Fixture::new() else {
@@ -367,7 +369,7 @@ async fn an_image_that_is_lost_is_not_recreated() {
 }
 
 #[tokio::test]
-async fn what_the_node_cannot_spare_is_refused_and_leaves_nothing() {
+async fn volume_that_the_node_cannot_spare_is_refused_and_leaves_nothing() {
     let Some(fixture) = Fixture::new() else {
         return;
     };

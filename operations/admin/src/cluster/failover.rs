@@ -17,15 +17,15 @@ use tokio::time::timeout;
 
 use super::ClusterAccess;
 
-/// In the data directory: a JSON array of the addresses of the masters' APIs.
+/// The file in the data directory that holds the API addresses of the masters, as a JSON array.
 const RECORD: &str = "server/api-addresses.json";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// A master writes its record again after this, if it is missing or outdated.
+/// The interval at which a master rewrites its file of API addresses if the file is missing or outdated.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(60);
 
 type Addresses = BTreeSet<SocketAddr>;
 
-/// Worst first.
+/// The readiness of a master, ordered from worst to best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum State {
     Down,
@@ -36,13 +36,13 @@ enum State {
 /// A client of one master, and the addresses of the others.
 pub struct Connection {
     pub client: Client,
-    /// Host and port of that master.
+    /// The host and port of the master that the client is connected to.
     pub server: String,
-    /// Why the master of the kubeconfig is not the one.
+    /// The reason why the kubeconfig's master is not used, if another master is.
     pub detour: Option<String>,
     config: Config,
     masters: Addresses,
-    /// Where the addresses are kept for the next command, unless a master on this machine does that.
+    /// The file in which the masters' addresses are cached for the next command, unless a master on this machine records them.
     cache: Option<PathBuf>,
 }
 
@@ -126,7 +126,7 @@ async fn probe_at(mut config: Config, server: String) -> Option<(State, Client, 
     Some((probe(&client).await, client, server))
 }
 
-/// A master that rejects the credentials counts as ready: the others would reject them too.
+/// Probes a master's readiness. A master that rejects the credentials counts as ready, because the others would reject them too.
 async fn probe(client: &Client) -> State {
     let request = http::Request::get("/readyz")
         .body(Vec::new().into())
@@ -138,7 +138,7 @@ async fn probe(client: &Client) -> State {
     }
 }
 
-/// The endpoints of the Service `kubernetes`, which agents follow too.
+/// Returns the addresses of the live masters from the endpoints of the Service `kubernetes`, which agents use too.
 async fn living_masters(client: &Client) -> Option<Addresses> {
     let slices = Api::<EndpointSlice>::namespaced(client.clone(), "default");
     let slice = timeout(PROBE_TIMEOUT, slices.get("kubernetes"))
@@ -155,7 +155,7 @@ async fn living_masters(client: &Client) -> Option<Addresses> {
         .collect()
 }
 
-/// A file in kubectl's cache, for this server and this CA.
+/// Returns the path of the address cache for this server and this CA, which is a file in kubectl's cache.
 fn cache_of(config: &Config) -> Option<PathBuf> {
     let named = std::env::var_os("KUBECACHEDIR").filter(|folder| !folder.is_empty());
     let folder = named
@@ -190,7 +190,8 @@ fn write(file: &Path, masters: &Addresses) {
     }
 }
 
-/// Runs in a master, so that the commands on its machine find the other masters when it is down.
+/// Keeps the file of the live masters' addresses up to date. It runs in a master, so that commands on its machine find the other masters
+/// when it is down.
 pub async fn record_masters(data_dir: PathBuf, mut living: LivingMasters) {
     loop {
         let (file, masters) = (

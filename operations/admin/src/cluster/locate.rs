@@ -17,7 +17,7 @@ pub const SHARED: &str = "/etc/xebec/admin.kubeconfig";
 const ADMIN: &str = "server/admin.kubeconfig";
 
 impl ClusterAccess {
-    /// The master with this data directory, and no other.
+    /// Selects the master with this data directory, and no other.
     pub fn at(data_dir: &Path) -> Self {
         Self {
             data_dir: Some(data_dir.to_owned()),
@@ -26,7 +26,7 @@ impl ClusterAccess {
         }
     }
 
-    /// What `--kubeconfig` or `KUBECONFIG` names.
+    /// Returns the kubeconfig that `--kubeconfig` or `KUBECONFIG` names, if any.
     pub fn named_kubeconfig(&self) -> Option<&Path> {
         self.kubeconfig
             .as_deref()
@@ -43,7 +43,8 @@ impl ClusterAccess {
         Service::find_data_dir(named).unwrap_or_else(|_| DATA_DIR.into())
     }
 
-    /// The kubeconfig in use. If there is none, it is the admin kubeconfig, so that the error names that.
+    /// Returns the path of the kubeconfig in use. If there is none, it returns the admin kubeconfig's path, so that the error names that
+    /// file.
     pub fn path(&self) -> PathBuf {
         if let Some(named) = self.named_kubeconfig() {
             return named.to_owned();
@@ -72,7 +73,7 @@ impl ClusterAccess {
     }
 }
 
-/// `KUBECONFIG` may list several files, some of them missing.
+/// Reads a kubeconfig. As in `KUBECONFIG`, `path` may list several files, some of which may be missing.
 pub fn read(path: &Path) -> Result<Kubeconfig> {
     let mut files = std::env::split_paths(path).filter(|file| !path.exists() && file.exists());
     let first = read_one(files.next().as_deref().unwrap_or(path))?;

@@ -1,11 +1,11 @@
-//! Changes and plans as text.
+//! Formats journal changes and undo plans as text.
 
 use std::io::Write;
 
 use comfy_table::{Table, presets::NOTHING};
 use history::api::{Action, Change, Effect, Plan};
 
-/// Other users chose the names and values, so control characters must not reach the terminal.
+/// Makes `text` safe to print. Other users chose the names and values, so control characters must not reach the terminal.
 pub fn printable(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for c in text.chars() {

@@ -1,4 +1,4 @@
-//! `xebec undo`: shows a master's plan, asks, and has masters run it until it is done.
+//! `xebec undo`: shows the plan that a master has made, asks for confirmation, and has the masters run it until it is done.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use crate::cluster::ClusterAccess;
 
 const FIRST_RETRY: Duration = Duration::from_millis(200);
 const LONGEST_RETRY: Duration = Duration::from_secs(2);
-/// A master ends a request after a minute. One that has lost power never does.
+/// The timeout for a master's response. A master ends a request after a minute, but one that has lost power never does.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(65);
 
 pub struct Options {
@@ -34,7 +34,7 @@ pub struct Options {
     pub timeout: Duration,
 }
 
-/// The query for the plan.
+/// Builds the first query, which requests the plan of the undo.
 fn first_query(args: &Options) -> Result<Query> {
     let mut query = Query {
         overwrite: args.overwrite,
@@ -126,7 +126,7 @@ pub async fn run(args: Options) -> Result<()> {
     Ok(())
 }
 
-/// Whether the undo is that of one change, and the step is about its object. Going on without that object makes no sense.
+/// Returns whether the undo covers a single change and `step` concerns that change's object. Continuing without that object makes no sense.
 fn is_essential(plan: &Plan, step: &Step) -> bool {
     plan.more_changes.is_empty() && step.object == plan.change.object()
 }
@@ -189,7 +189,7 @@ impl Session<'_> {
         Ok(left)
     }
 
-    /// None is the whole cluster.
+    /// Returns the namespace of the undo, or `None` for the whole cluster.
     fn namespace(&self) -> Option<&str> {
         let is_everywhere =
             self.args.all_namespaces || self.query.all && self.query.objects.is_empty();
@@ -197,7 +197,7 @@ impl Session<'_> {
         self.args.namespace.as_deref().or(default)
     }
 
-    /// Sends the query until its response has nothing that time could fix.
+    /// Sends the query, and retries until the response reports nothing that a retry could fix.
     async fn ask(&mut self) -> Result<Plan> {
         let (began, mut pause, mut reported) = (Instant::now(), FIRST_RETRY, String::new());
         loop {

@@ -11,14 +11,15 @@ use serde_json::{Value, json};
 const LISTS: [&str; 3] = ["clusters", "users", "contexts"];
 const AUTHORITY: &str = "certificate-authority-data";
 
-/// A kubeconfig that can take the cluster.
+/// A kubeconfig file to which the cluster can be added without a conflict.
 pub struct Target {
     file: PathBuf,
     content: Value,
 }
 
 impl Target {
-    /// Fails if the file has another cluster under that name, or uses `context`, which also names the user, for another cluster.
+    /// Opens the kubeconfig to merge into. Fails if it has another cluster under `name`, or uses `context`, which also names the user, for
+    /// another cluster.
     pub fn open(file: &Path, name: &str, cluster: &Value, context: &str) -> Result<Self> {
         // A link stays a link.
         let file = file.canonicalize().or_else(|_| std::path::absolute(file))?;
@@ -53,7 +54,7 @@ impl Target {
         Ok(Self { file, content })
     }
 
-    /// Returns the file that was written.
+    /// Merges `kubeconfig` into the target, and returns the path of the file that was written.
     pub fn add(mut self, kubeconfig: &Value) -> Result<PathBuf> {
         merge(&mut self.content, kubeconfig);
         std::fs::create_dir_all(self.file.with_file_name(""))?;
@@ -77,7 +78,8 @@ pub(super) fn parse(text: &str) -> Result<Value> {
     Ok(content)
 }
 
-/// Entries replace those of their names. The current context changes only if there is none.
+/// Merges the kubeconfig `new` into `existing`. Its entries replace those of the same name. The current context changes only if there is
+/// none.
 fn merge(existing: &mut Value, new: &Value) {
     for list in LISTS {
         let mut entries = existing[list].as_array().cloned().unwrap_or_default();
@@ -100,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_merge_keeps_all_else_and_replaces_no_other_cluster() {
+    fn kubeconfig_merge_keeps_other_entries_and_never_replaces_another_cluster() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("new/config");
         let add = |name: &str, authority: &str| {

@@ -16,7 +16,8 @@ use super::merge::parse;
 
 const NAME: &str = "xebec";
 
-/// Lets root's kubectl find a master that was just installed. Returns false if root has another kubeconfig, which stays.
+/// Creates root's kubeconfig, so that kubectl finds a master that was just installed. Returns false if root has another kubeconfig, which
+/// is left unchanged.
 pub fn create(admin: &Path) -> bool {
     file_of_root().is_some_and(|file| create_at(&file, admin).unwrap_or(false))
 }
@@ -66,7 +67,7 @@ fn is_only_for(file: &Path, admin: &Path) -> bool {
         .is_some_and(|content| content["users"] == users(admin) && content["clusters"][1].is_null())
 }
 
-/// None if sudo has kept the `HOME` of a user, who could not read the master's files.
+/// Returns the path of root's kubeconfig, or `None` if sudo has kept the `HOME` of a user who could not read the master's files.
 fn file_of_root() -> Option<PathBuf> {
     let home =
         std::env::home_dir().filter(|home| home.metadata().is_ok_and(|about| about.uid() == 0));
@@ -78,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_with_another_cluster_is_neither_replaced_nor_ours_to_remove() {
+    fn kubeconfig_with_another_cluster_is_neither_replaced_nor_removed() {
         let folder = tempfile::tempdir().unwrap();
         let [admin, file] =
             ["admin.kubeconfig", ".kube/config"].map(|name| folder.path().join(name));

@@ -1,4 +1,4 @@
-//! A further user: a client certificate through the API's certificate requests, and the binding of a role.
+//! Creates an additional user: a client certificate through the API's certificate signing requests, and a binding to a role.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ pub async fn create(client: &Client, wanted: &User, namespace: Option<&str>) -> 
     )
 }
 
-/// Returns the certificate in base64.
+/// Has the cluster sign a certificate request, and returns the certificate in base64.
 async fn issue(client: &Client, request: &str, lifetime: Duration) -> Result<String> {
     let spec = json!({
         "request": BASE64_STANDARD.encode(request),
@@ -78,7 +78,7 @@ async fn issue(client: &Client, request: &str, lifetime: Duration) -> Result<Str
     .await
 }
 
-/// The binding's name follows from user and role, so a new certificate for the same user adds no second one.
+/// Binds `role` to `user`. The binding's name is derived from both, so a new certificate for the same user adds no second binding.
 async fn bind(client: &Client, user: &str, role: &str, namespace: Option<&str>) -> Result<()> {
     let (kind, collection, flag) = match namespace {
         Some(name) => (

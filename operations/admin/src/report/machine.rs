@@ -16,9 +16,9 @@ use tokio::process::Command;
 use super::{Section, section};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
-/// Of the end of each log file.
+/// The number of bytes at the end of each log file that the report includes.
 const LOG_BYTES: u64 = 256 << 10;
-/// Of each command's output: thousands of Services have many rules.
+/// The maximum number of lines of each command's output in the report. Thousands of Services produce many rules.
 const MAX_LINES: usize = 10_000;
 const JOURNAL_LINES: usize = 2000;
 const COMMANDS: [(&str, &str); 7] = [
@@ -31,7 +31,7 @@ const COMMANDS: [(&str, &str); 7] = [
     ("ip6tables", "ip6tables-save"),
 ];
 
-/// Its disk, its network and its configuration.
+/// Returns the report's sections about the machine's disk, network and configuration.
 pub async fn state(data_dir: &Path) -> Vec<Section> {
     let mut sections = vec![section("Disk", output("df -h", Some(data_dir)).await)];
     for (title, command) in COMMANDS {
@@ -62,7 +62,8 @@ pub async fn logs(data_dir: &Path) -> [Section; 2] {
     ]
 }
 
-/// The tokens and keys that its service is given. The error of an S3 server, for one, quotes the access key.
+/// Returns the tokens and keys that the machine's service is given, so that they can be redacted. The error of an S3 server, for example,
+/// quotes the access key.
 pub fn credentials(data_dir: &Path) -> Vec<String> {
     let mut found = Vec::from_iter(text_file::read(data_dir.join("server/token")));
     let mut add = |name: &str, value: &str| {
@@ -118,7 +119,7 @@ async fn output(line: &str, path: Option<&Path>) -> Result<String> {
     })
 }
 
-/// Whole lines only: half of a credential would not be recognized.
+/// Returns the end of a file, in whole lines only, because half of a credential would not be recognized for redaction.
 pub fn tail(path: &Path) -> Result<String> {
     let (mut file, mut bytes) = (File::open(path)?, Vec::new());
     let start = file.seek(SeekFrom::Start(

@@ -5,7 +5,7 @@ use masters::backups::continuous::Status;
 use super::Problems;
 use super::masters::Master;
 
-/// The same as in the alert `XebecBackupLagging`.
+/// The lag in seconds above which the continuous backup counts as lagging, the same as in the alert `XebecBackupLagging`.
 const MAX_LAG_SECONDS: f64 = 60.0;
 
 fn reported(master: &Master) -> Option<&Status> {
@@ -13,7 +13,7 @@ fn reported(master: &Master) -> Option<&Status> {
     own.snapshots.as_ref()?.continuous.as_ref()
 }
 
-/// The report of the master that writes it, or else of any that has it turned on.
+/// Returns the backup status from the master that writes the continuous backup, or else from any master that has it turned on.
 pub fn of(masters: &[Master]) -> Option<&Status> {
     masters
         .iter()

@@ -14,7 +14,7 @@ use crate::cluster::ClusterAccess;
 #[derive(Default)]
 pub struct Local {
     report: Option<Report>,
-    /// The machine has a node and no master.
+    /// Whether the machine runs a node and no master.
     is_agent: bool,
     is_witness: bool,
     has_problems: bool,
@@ -65,7 +65,7 @@ impl Local {
         }
     }
 
-    /// Whether there is no kubeconfig, and a reason for that.
+    /// Returns whether the kubeconfig is missing for a known reason, so that no API is expected.
     pub fn expects_no_api(&self, cluster: &ClusterAccess) -> bool {
         let has_no_api = (self.is_agent || self.is_witness) && cluster.named_kubeconfig().is_none();
         !cluster.path().exists() && (has_no_api || self.has_problems)
@@ -104,7 +104,8 @@ impl Local {
     }
 }
 
-/// The agent's `/healthz`: it also responds to users who are not root, and in older versions.
+/// Adds the problems that the agent's `/healthz` reports. That endpoint also responds to users who are not root, and exists in older
+/// versions.
 async fn add_healthz(problems: &mut Problems) {
     let response = tokio::time::timeout(TIMEOUT, healthz()).await;
     match response.context("timed out").flatten() {

@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct Readyz {
     pub is_ready: bool,
-    /// `check: cause. Fix: …`, also of the checks that leave the master ready.
+    /// The master's problems as `check: cause. Fix: …`, including those of checks that leave the master ready.
     pub problems: Vec<String>,
 }
 
@@ -87,7 +87,8 @@ pub async fn ask(cluster: &ClusterAccess, client: &Client) -> Result<Vec<Master>
     Ok(join_all(asked).await)
 }
 
-/// A master that cannot write loses the lease with its URL, and is the one with something to report.
+/// Returns the URL of a member's API, and guesses it from the peer URL if the member has none. A master that cannot write loses the lease
+/// with its URL, yet is the one with something to report.
 fn api_url(member: &Member, port: u16) -> Result<String> {
     let guessed = || {
         let (host, _) = member.peer_urls.first()?.rsplit_once(':')?;
@@ -97,7 +98,7 @@ fn api_url(member: &Member, port: u16) -> Result<String> {
     url.context("its address is not known")
 }
 
-/// The masters, and how far the store of each is.
+/// Returns a table of the masters, with the progress of each one's store.
 pub(super) fn table(masters: &[Master]) -> Table {
     let mut table = Table::new();
     table.load_preset(NOTHING).set_header([
@@ -153,7 +154,7 @@ pub(super) fn differences(masters: &[Master]) -> Vec<String> {
 }
 
 impl Master {
-    /// Whether it responds or, for a witness, has a heartbeat.
+    /// Returns whether the master responds or, for a witness, has a heartbeat.
     pub fn is_up(&self) -> bool {
         self.report.is_ok() || self.member.problems.is_some()
     }
@@ -192,7 +193,7 @@ impl Master {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn failures_and_warnings_read_as_the_local_report_has_them() {
+    fn readyz_failures_and_warnings_are_formatted_like_the_local_report() {
         let body = "[+]ping ok\n[-]etcd failed: no quorum: 1 of 3. Fix: start them\n\
                     [!]node-agent warning: it ended. Fix: wait\nreadyz check failed\n";
         assert_eq!(

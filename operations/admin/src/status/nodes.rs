@@ -12,7 +12,7 @@ pub async fn list(client: &Client) -> Result<Vec<Node>> {
     list_with(client, &ListParams::default()).await
 }
 
-/// From the master's watch cache, which needs no quorum and may be out of date.
+/// Lists the Nodes from the master's watch cache, which needs no quorum and may be out of date.
 pub async fn list_cached(client: &Client) -> Result<Vec<Node>> {
     list_with(client, &ListParams::default().match_any()).await
 }
@@ -53,7 +53,7 @@ pub fn json(node: &Node) -> serde_json::Value {
     serde_json::json!({"name": name, "ready": is_ready(node), "address": address, "version": version})
 }
 
-/// Name, address and version.
+/// Returns the Node's name, address and version.
 fn facts(node: &Node) -> (&str, &str, &str) {
     let status = node.status.as_ref();
     let address = status.and_then(|s| s.addresses.as_ref()?.first());
@@ -65,7 +65,8 @@ fn facts(node: &Node) -> (&str, &str, &str) {
     )
 }
 
-/// Leaves out a node that has `reported` its problems itself: that is fresher than its conditions.
+/// Adds the problems that the Nodes' conditions show. It skips a node that has `reported` its problems itself, because that report is more
+/// recent than its conditions.
 pub(super) fn add_problems(
     nodes: &[Node],
     reported: impl Fn(&str) -> bool,

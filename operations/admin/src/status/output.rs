@@ -76,7 +76,7 @@ impl Status {
         }
     }
 
-    /// docs/troubleshooting.md lists these fields. A part that could not be read is null.
+    /// Returns the status as JSON, with the fields that docs/troubleshooting.md lists. A part that could not be read is null.
     pub fn json(&self) -> Value {
         let problems = self
             .problems

@@ -4,7 +4,8 @@ use masters::redundancy::{PEER, Redundancy};
 
 use super::masters::Master;
 
-/// As the leader sees it, or else the master that reaches most members. None if only masters before 0.4 respond.
+/// Returns the redundancy as the leader sees it, or else as the master that reaches the most members does. Returns `None` if only masters
+/// before 0.4 respond.
 pub(super) fn of(masters: &[Master]) -> Option<Redundancy> {
     let views = masters.iter().filter_map(|master| {
         let (own, _) = master.report.as_ref().ok()?;

@@ -13,7 +13,7 @@ use super::{Problems, in_time, masters};
 use crate::cluster::{ClusterAccess, Connection};
 use crate::errors::is_forbidden;
 
-/// Certificates are renewed long before.
+/// The remaining lifetime below which a certificate is flagged as expiring. Certificates are normally renewed long before that.
 const EXPIRES_SOON: SignedDuration = SignedDuration::from_hours(30 * 24);
 
 pub async fn all(
@@ -128,7 +128,7 @@ fn last_snapshot(row: Row, taken: Option<Timestamp>, error: Option<&str>) -> Row
     }
 }
 
-/// The cluster's CAs, and the files of the master that responds.
+/// Returns the rows for the cluster's CAs, and for the certificate files of the responding master.
 async fn certificates(client: &Client) -> Result<Vec<Row>> {
     let status: Value = client
         .request(http::Request::get(CERTIFICATES_PATH).body(Vec::new())?)

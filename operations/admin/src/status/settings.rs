@@ -1,4 +1,5 @@
-//! Masters that differ in authentication, authorization, admission or audit treat the same request differently.
+//! Detects masters that differ in their settings for authentication, authorization, admission or audit, and so treat the same request
+//! differently.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! What needs the attention of the cluster's users. None of it is a problem of the cluster, so it leaves the exit status alone.
+//! The workloads that need the attention of the cluster's users. They are not problems of the cluster, so they do not affect the exit
+//! status.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use ui::Sources;
 
 use super::Status;
 
-/// The text has so many workloads.
+/// The maximum number of workloads in the text output.
 pub const MAX_SHOWN: usize = 10;
 const TIMEOUT: Duration = Duration::from_secs(10);
 

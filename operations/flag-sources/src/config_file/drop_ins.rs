@@ -18,7 +18,7 @@ pub enum Configuration<'a> {
 }
 
 impl Configuration<'_> {
-    /// For each key the files that set it, and the flags that it stands for.
+    /// Returns, for each key, the files that set it and the flags that it stands for.
     pub fn flags(self, command: &Flags) -> Result<Vec<(String, Vec<String>)>> {
         let flags = self
             .entries(command)?
@@ -31,7 +31,7 @@ impl Configuration<'_> {
         flags.collect()
     }
 
-    /// By key, the files that set it and its value.
+    /// Returns the files that set each key and its merged value, keyed by the key's name.
     pub fn entries(self, command: &Flags) -> Result<BTreeMap<String, (String, Value)>> {
         let mut entries = BTreeMap::new();
         for file in self.files()? {
@@ -50,7 +50,7 @@ impl Configuration<'_> {
         Ok(entries)
     }
 
-    /// The file itself may be missing if it has drop-in files.
+    /// Returns the configuration file and its drop-in files. The file itself may be missing if it has drop-in files.
     pub fn files(self) -> Result<Vec<PathBuf>> {
         let file = match self {
             Self::Alone(file) => return Ok(vec![file.to_owned()]),

@@ -1,4 +1,4 @@
-//! etcd's `--feature-gates`: one of them means something here, the others are known by name.
+//! etcd's `--feature-gates`. One gate has an effect here, and the others are only recognized by name.
 
 use std::str::FromStr;
 
@@ -18,7 +18,7 @@ const GATES: &[&str] = &[
 ];
 
 const INITIAL_CORRUPT_CHECK: &str = "InitialCorruptCheck";
-/// Every gate that is not beta yet, unless it is named itself.
+/// The pseudo-gate that sets every gate that is not beta yet, unless that gate is set explicitly.
 const ALL_ALPHA: &str = "AllAlpha";
 
 /// A gate and whether it is on.

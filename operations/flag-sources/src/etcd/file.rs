@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use crate::{Flags, config_file};
 
-/// A section of the file, a name in it, and the flag that it is.
+/// Maps nested keys of etcd's configuration file to flags. Each row has a section, a key in it, and the equivalent flag.
 #[rustfmt::skip]
 const SECTIONS: &[(&str, &str, &str)] = &[
     ("client-transport-security", "cert-file", "cert-file"),
@@ -38,17 +38,17 @@ const SECTIONS: &[(&str, &str, &str)] = &[
     ("discovery-config", "endpoints", "discovery-endpoints"),
 ];
 
-/// One value of the file.
+/// One setting in etcd's configuration file.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The flag's name, or, if it is none, where it stands in the file.
+    /// The flag's name or, if the entry is not a flag, its position in the file.
     pub name: String,
     pub value: String,
-    /// It was written as a number: a time is one of nanoseconds then.
+    /// Whether the value was written as a number, in which case a duration is in nanoseconds.
     pub number: bool,
 }
 
-/// What a file says, in its order; names without a value are left out.
+/// Returns the entries of etcd's configuration file in their order. Keys without a value are omitted.
 pub fn read(path: &Path, flags: &Flags) -> Result<Vec<Entry>> {
     entries(config_file::read(path, flags)?)
         .with_context(|| format!("in the configuration file {}", path.display()))
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn etcds_own_names_become_flags() {
+    fn keys_of_etcds_configuration_file_map_to_flags() {
         let check = |text: &str, expect: &str| assert_eq!(found(text), expect, "{text}");
         check("", "");
         check("name: a\ndata-dir:\ncors: ''\n", "name=a");
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_known_as_such() {
+    fn numeric_values_in_etcds_file_are_marked_as_numbers() {
         let check = |text: &str, expect: bool| {
             let entries = config_file::parse(text, &Flags::default())
                 .and_then(entries)

@@ -1,8 +1,9 @@
-//! Flags of etcd 3.4 to 3.7 that `xebec store` knows and has no use for: one row each, with what becomes of it.
+//! The flags of etcd 3.4 to 3.7 that `xebec store` recognizes but does not use: one row each, with how it is handled.
 //!
-//! Flags that mean something here are fields of `StoreArgs`. `docs/datastore/etcd-differences.md` shows this table; a test compares them.
+//! Flags that have an effect here are fields of `StoreArgs`. `docs/datastore/etcd-differences.md` shows this table, and a test compares the
+//! two.
 
-/// What follows a flag.
+/// The kind of argument that a flag takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Argument {
     Value,
@@ -10,34 +11,34 @@ pub enum Argument {
     Bool,
 }
 
-/// What becomes of a flag with a value that asks for something.
+/// How an unused etcd flag is handled when its value requests a change of behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Handling {
-    /// It changes nothing that matters.
+    /// The flag is ignored, because it changes nothing that matters.
     Ignored,
-    /// The store does well without, but whoever set it should know.
+    /// The flag is ignored with a warning: the store works well without it, but whoever set it should know.
     Warned,
-    /// The store would not be what was asked for.
+    /// The flag is rejected, because the store would not behave as requested.
     Refused,
 }
 
-/// One flag.
+/// One etcd flag that the store does not use.
 #[derive(Debug)]
 pub struct Row {
-    /// Without dashes.
+    /// The flag's name without dashes.
     pub name: &'static str,
     pub takes: Argument,
     pub then: Handling,
-    /// Values that ask for nothing: defaults, and what holds anyway.
+    /// The values that request no change: defaults, and values that describe what the store does anyway.
     pub usual: &'static [&'static str],
-    /// Whether a value that is not listed asks for nothing, either.
+    /// An optional test for further values that request no change.
     also_usual: Option<fn(&str) -> bool>,
-    /// Why, and what to do instead.
+    /// The reason why the flag is not used, and what to do instead.
     pub why: &'static str,
 }
 
 impl Row {
-    /// What becomes of the flag with this value; none if it asks for nothing.
+    /// Returns how the flag is handled with this value, or `None` if the value requests no change.
     pub fn evaluate(&self, value: &str) -> Option<Handling> {
         let listed = self.usual.contains(&value);
         let usual = listed || self.also_usual.is_some_and(|holds| holds(value));
@@ -137,7 +138,7 @@ const OF_TRACES: &str = "Only used with tracing.";
 const COMPARED: &str = "`--corrupt-check-time` compares the members' hashes.";
 const FULL_TIME: &str = "A new leader resets each lease to its full TTL.";
 
-/// Every flag, those of one kind together.
+/// All etcd flags that the store does not use, grouped by topic.
 #[rustfmt::skip]
 pub const ROWS: &[Row] = &[
     ignored("snapshot-count", VALUE, LOG_IS_CUT),
@@ -258,7 +259,7 @@ pub const ROWS: &[Row] = &[
     warned("experimental-enable-lease-checkpoint-persist", BOOL, OFF, FULL_TIME),
 ];
 
-/// All suites that TLS 1.2 has here, by Go's names.
+/// All TLS 1.2 cipher suites that the store supports, by their names in Go.
 const SUITES: [&str; 6] = [
     "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
     "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
@@ -268,7 +269,8 @@ const SUITES: [&str; 6] = [
     "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305",
 ];
 
-/// Whether a list allows all that is used: then it changes nothing. Go knows ChaCha20's suites by two names.
+/// Returns whether a list of cipher suites allows all suites that the store uses, in which case it changes nothing. Go has two names for
+/// each ChaCha20 suite.
 fn holds_all_suites(list: &str) -> bool {
     let listed = |suite: &&str| {
         let mut listed = list.split(',').map(str::trim);
@@ -289,7 +291,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_asks_for_nothing_is_never_refused() {
+    fn flag_values_that_request_no_change_are_never_rejected() {
         let check = |name: &str, value: &str, expect: Option<Handling>| {
             let row = find(name).expect("a row");
             assert_eq!(row.evaluate(value), expect, "--{name}={value}");
@@ -323,7 +325,7 @@ mod tests {
         assert_eq!(names.len(), ROWS.len());
     }
 
-    /// The rows as the page shows them: flags that have all but their names in common share a line.
+    /// Renders the rows as the documentation shows them. Flags that differ only in their names share a line.
     fn table() -> String {
         let mut lines: Vec<(String, String)> = Vec::new();
         for row in ROWS {
@@ -349,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_shows_this_table() {
+    fn etcd_differences_page_matches_the_flag_table() {
         let page = concat!(
             env!("CARGO_MANIFEST_DIR"),
             "/../../docs/datastore/etcd-differences.md"

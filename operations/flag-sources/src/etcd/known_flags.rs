@@ -1,17 +1,17 @@
-//! The flags that `xebec store` knows by name: its own, as clap has them, and those of etcd that it has no use for.
+//! The flags that `xebec store` recognizes: its own, as clap defines them, and the flags of etcd that it does not use.
 
 use std::collections::BTreeMap;
 
 use super::flags::{Argument, ROWS};
 use crate::{Flags, Takes, ValueType};
 
-/// What has to be known of a flag before its value is understood.
+/// The properties of a flag that are needed before its value can be parsed.
 #[derive(Clone, Debug)]
 pub struct Flag {
-    /// Its main name, without dashes.
+    /// The flag's main name, without dashes.
     pub name: String,
     pub takes: Argument,
-    /// Its value is a time.
+    /// Whether the flag's value is a duration.
     pub is_time: bool,
     pub has_default: bool,
 }
@@ -31,7 +31,7 @@ impl Flag {
     }
 }
 
-/// All of them, by each of their names.
+/// All recognized flags, indexed by each of their names.
 #[derive(Debug)]
 pub struct KnownFlags {
     flags: BTreeMap<String, Flag>,
@@ -40,7 +40,7 @@ pub struct KnownFlags {
 }
 
 impl KnownFlags {
-    /// Those of this subcommand and of etcd.
+    /// Collects the flags of the subcommand `command` and those of etcd.
     pub fn of(own: Flags) -> Self {
         let mut flags = BTreeMap::new();
         for row in ROWS {
@@ -63,7 +63,7 @@ impl KnownFlags {
         self.flags.get(name)
     }
 
-    /// Flags that clap handles at once instead of running anything.
+    /// Returns clap's spelling of `name` if it is a flag such as `--help`, which clap answers at once instead of running the command.
     pub fn answered(name: &str) -> Option<&'static str> {
         match name {
             "h" => Some("-h"),

@@ -1,6 +1,6 @@
-//! Parses `xebec store`'s settings as etcd does: flags in Go's syntax, `ETCD_…` variables, etcd's configuration file.
+//! Parses the settings of `xebec store` as etcd does: flags in Go's syntax, `ETCD_…` variables, and etcd's configuration file.
 //!
-//! Makes one list of settings out of them, each flag at most once, and out of that a command line for clap.
+//! It merges them into one list of settings, with each flag at most once, and builds a command line for clap from that.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -16,10 +16,10 @@ const PREFIX: &str = "ETCD_";
 const CONFIG: &str = "config";
 const CONFIG_FILE: &str = "config-file";
 
-/// What is to be said about the settings once there is a log.
+/// The notices about the settings, which are logged once logging is set up.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FlagNotices {
-    /// Flags that change nothing, with their dashes.
+    /// The flags that have no effect, with their dashes.
     pub ignored: Vec<String>,
     pub warnings: Vec<String>,
 }
@@ -50,20 +50,21 @@ struct Setting {
     source: Source,
 }
 
-/// All that was given, with what clap is to read.
+/// All given settings, together with the arguments that are left for clap.
 #[derive(Debug, Default)]
 pub struct Line {
     settings: Vec<Setting>,
-    /// What clap is to complain about, or to respond.
+    /// The arguments that are passed on for clap to reject or to answer, such as `--help`.
     rest: Vec<String>,
     pub notices: FlagNotices,
 }
 
 impl Line {
-    /// Reads the arguments behind `store` and the environment, and the file that they name.
+    /// Reads the arguments after `store`, the environment, and the configuration file that they name.
     ///
     /// # Errors
-    /// What cannot be read, and what etcd offers and this store refuses.
+    ///
+    /// A setting cannot be read, or is one that etcd offers and this store rejects.
     pub fn read(
         known: &KnownFlags,
         arguments: impl IntoIterator<Item = OsString>,
@@ -96,7 +97,7 @@ impl Line {
         Ok(line)
     }
 
-    /// The flags of the command line; what is none is left to clap.
+    /// Parses the flags of the command line. Arguments that are not flags are left to clap.
     fn flags(&mut self, known: &KnownFlags, arguments: Vec<String>) -> Result<Vec<Setting>> {
         let mut flags = Vec::new();
         let mut arguments = arguments.into_iter();
@@ -134,7 +135,7 @@ impl Line {
         Ok(flags)
     }
 
-    /// As etcd: a configuration file makes flags and variables count for nothing.
+    /// Uses only the settings in `file`, because in etcd a configuration file overrides all flags and variables.
     fn only_file(&mut self, known: &KnownFlags, file: &Path) -> Result<()> {
         let (settings, unknown) = settings_of_file(known, file)?;
         self.settings = settings;
@@ -160,7 +161,7 @@ impl Line {
         }
     }
 
-    /// The later one wins.
+    /// Adds a setting, which replaces an earlier setting of the same flag.
     fn set(&mut self, setting: Setting) {
         let former = self.settings.iter().position(|s| s.name == setting.name);
         if let Some(former) = former.map(|at| self.settings.remove(at))
@@ -172,7 +173,7 @@ impl Line {
         self.settings.push(setting);
     }
 
-    /// Takes out what only etcd has a use for.
+    /// Removes the settings that only etcd uses, and records a notice or fails for each as its row says.
     fn evaluate(&mut self) -> Result<()> {
         for Setting {
             name,
@@ -204,7 +205,7 @@ impl Line {
         Ok(())
     }
 
-    /// The command line for clap, behind the subcommand. As in etcd, an empty value leaves a flag without default unset.
+    /// Returns the arguments for clap that follow the subcommand. As in etcd, an empty value leaves a flag without a default unset.
     pub fn arguments(&self, known: &KnownFlags) -> Vec<OsString> {
         let says_something = |setting: &&Setting| {
             let flag = known.find(&setting.name);
@@ -237,7 +238,7 @@ fn value_of<'a>(settings: &'a [Setting], name: &str) -> Option<&'a str> {
     (!last.value.is_empty()).then_some(&last.value)
 }
 
-/// A switch that clap does not see is read here.
+/// Parses and normalizes the value of a boolean flag that clap does not see.
 fn normalize(row: &Row, value: &mut String, source: &Source) -> Result<()> {
     if row.takes == Argument::Bool {
         let read = crate::boolean(value);
@@ -255,7 +256,8 @@ fn text_of(arguments: impl IntoIterator<Item = OsString>) -> Result<Vec<String>>
     arguments.into_iter().map(text).collect()
 }
 
-/// What etcd's variables set, warnings about those that it does not know, and the configuration file that one names.
+/// The result of reading etcd's environment variables: their settings, warnings about unknown variables, and the configuration file that
+/// one of them names.
 type Variables = (Vec<Setting>, Vec<String>, Option<PathBuf>);
 
 fn variables(
@@ -287,7 +289,7 @@ fn variables(
     Ok((settings, warnings, file))
 }
 
-/// What a file sets, and its names that are no flags.
+/// Returns the settings in a configuration file, and the keys in it that are not flags.
 fn settings_of_file(known: &KnownFlags, path: &Path) -> Result<(Vec<Setting>, Vec<String>)> {
     let (mut settings, mut unknown) = (Vec::new(), Vec::new());
     for entry in file::read(path, &known.own)? {

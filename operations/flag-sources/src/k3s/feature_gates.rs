@@ -1,10 +1,12 @@
-//! `feature-gates` of Kubernetes' components. Xebec behaves as the defaults say, and names each item of a list that differs.
+//! The `feature-gates` of Kubernetes' components. Xebec behaves as their defaults say, and reports each gate in a list that differs from
+//! its default.
 //!
 //! Upstream: `Set` in `component-base/featuregate/feature_gate.go`.
 
 use crate::boolean;
 
-/// Lines of `NAME=BOOL`. These are facts of Kubernetes (Apache-2.0), written by `scripts/generate-feature-gates.py`.
+/// The default of each feature gate, as lines of `NAME=BOOL`. These are facts of Kubernetes (Apache-2.0), written by
+/// `scripts/generate-feature-gates.py`.
 const DEFAULTS: &str = include_str!("feature-gates.txt");
 
 /// Gates that are switched on in order to forbid something.
@@ -13,7 +15,7 @@ const RESTRICTING: [&str; 2] = [
     "ManifestBasedAdmissionControlConfig",
 ];
 
-/// Why an item of the list cannot be followed.
+/// The reason why an item in a list of feature gates cannot be honoured.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum Rejection<'a> {
     #[error("expected NAME=true or NAME=false for {0}")]
@@ -27,7 +29,8 @@ pub enum Rejection<'a> {
 }
 
 impl Rejection<'_> {
-    /// A gate may be switched off for security. One that stays off only lacks its feature, unless that is a restriction.
+    /// Returns whether this rejection fails the start. Switching a gate off does, because it may be done for security. A gate that cannot
+    /// be switched on only lacks its feature, so that fails only if the gate is a restriction.
     pub fn ends_the_start(&self) -> bool {
         match self {
             Self::Malformed(_) | Self::FixedOn(_) => true,
@@ -78,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn defaults_are_accepted_and_every_other_item_is_named() {
+    fn default_feature_gates_are_accepted_and_all_others_are_reported() {
         let defaults = "ImageVolume=true, kube:WatchList = True,HPAScaleToZero=false,AllAlpha=0,";
         assert_eq!(rejections(defaults), []);
         assert_eq!(

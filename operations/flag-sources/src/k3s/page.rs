@@ -34,7 +34,7 @@ fn table(title: &str, rows: &[Row], dashes: &str) -> String {
 }
 
 #[test]
-fn the_page_is_current() {
+fn k3s_page_matches_the_generated_tables() {
     let file = expect_test::expect_file!["../../../../docs/k3s.md"];
     let mut page = file
         .data()

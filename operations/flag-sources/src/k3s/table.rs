@@ -1,4 +1,4 @@
-//! What each word of k3s means here. The tables of docs/k3s.md are generated from it.
+//! The meaning of each k3s setting in Xebec. The tables of docs/k3s.md are generated from it.
 
 use Effect::{
     Component, FeatureGates, Needless, Refused, Renamed, RuntimeConfig, Same, Sets, TokenFile,
@@ -8,26 +8,26 @@ use Effect::{
 pub enum Effect {
     /// Xebec has a flag of this name.
     Same,
-    /// Its value goes to this flag.
+    /// The setting's value is passed to this Xebec flag.
     Renamed(&'static str),
-    /// It stands for this `flag=value`.
+    /// The setting is equivalent to this `flag=value`.
     Sets(&'static str),
-    /// Its value is a flag of a component: one of these, or of [`ANY_COMPONENT`].
+    /// The setting's value is a flag of a component, which is looked up in these rows or in [`ANY_COMPONENT`].
     Component(&'static [Row]),
-    /// Its value is a file that holds the value of the flag without `-file`.
+    /// The setting's value is a file that holds the value of the same flag without `-file`.
     TokenFile,
-    /// Its value is a list of feature gates, which is accepted unless it switches one off.
+    /// The setting's value is a list of feature gates, which is accepted unless it switches one off.
     FeatureGates,
-    /// Its value is a list of API versions, which is accepted unless it switches one off.
+    /// The setting's value is a list of API versions, which is accepted unless it switches one off.
     RuntimeConfig,
-    /// It is accepted, with this reason why it has no effect.
+    /// The setting is accepted, and has no effect for this reason.
     Needless(&'static str),
-    /// To ignore it could be unsafe or lose data, so it ends the start, with what to do instead.
+    /// The setting fails the start, because ignoring it could be unsafe or lose data. The text says what to do instead.
     Refused(&'static str),
 }
 
-/// Words, and their effect. A word is `name`, `name=value`, `prefix*` or `*suffix`; `-x` and `K3S_…` stand for the row's first word. The first
-/// row that matches counts.
+/// A row of a table: the patterns of k3s settings, and their effect. A pattern is `name`, `name=value`, `prefix*` or `*suffix`; `-x` and
+/// `K3S_…` are aliases of the row's first pattern. The first matching row applies.
 pub type Row = (&'static str, Effect);
 
 const WHOLE_MASTER: &str = "every master runs the whole control plane; remove it, or use `xebec witness` for a machine that only votes";
@@ -185,7 +185,7 @@ const ETCD: &[Row] = &[
     ("experimental-initial-corrupt-check experimental-corrupt-check-time corrupt-check-time", Needless("masters compare their hashes at each start and every hour")),
 ];
 
-/// What a component's own rows do not match.
+/// The rows for the flags of any component, used when the component's own rows do not match.
 #[rustfmt::skip]
 pub const ANY_COMPONENT: &[Row] = &[
     ("v vmodule logging-format log-flush-frequency", Needless(LOGGING)),
@@ -223,7 +223,7 @@ pub fn effect(rows: &[Row], name: &str, value: &str) -> Option<Effect> {
         .map(|(_, effect)| *effect)
 }
 
-/// The word that a short flag or a variable stands for.
+/// Returns the long name of the k3s setting that a short flag or an environment variable stands for.
 pub fn long_name(alias: &str) -> Option<&'static str> {
     let (words, _) = FLAGS
         .iter()

@@ -107,7 +107,7 @@ fn runs_xebec(node: &Value) -> bool {
         && node.list(&["status", "conditions"]).iter().any(is_ready)
 }
 
-/// The objects that an earlier run has saved stay, because they are from before the first change.
+/// Saves the objects to `file`. Objects that an earlier run has saved are kept, because they date from before the first change.
 fn save(file: &Path, mut objects: Vec<Value>) -> Result<()> {
     for object in &mut objects {
         object.remove_field(&["status"]);

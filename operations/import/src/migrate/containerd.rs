@@ -10,7 +10,7 @@ use super::plan::{Part, Plan, REGISTRIES, read};
 use super::unit::{Unit, flags};
 
 const CONFIG: &str = "/etc/containerd/config.toml";
-/// Xebec's containerd reads it too.
+/// The directory of containerd's registry host configuration, which Xebec's containerd reads too.
 const HOSTS: &str = "/etc/containerd/certs.d";
 
 pub fn add(plan: &mut Plan) -> Result<()> {
@@ -65,7 +65,7 @@ fn add_config(plan: &mut Plan, file: &Path) -> Result<()> {
     Ok(())
 }
 
-/// `registries.yaml` has the same two tables, and one key with another name.
+/// Converts containerd's registry configuration to `registries.yaml`, which has the same two tables but names one key differently.
 fn registries(registry: &Value) -> Option<Value> {
     let [mirrors, mut configs] =
         ["mirrors", "configs"].map(|table| registry.map(&[table]).cloned().unwrap_or_default());

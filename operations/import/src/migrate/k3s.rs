@@ -19,7 +19,8 @@ const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
 const DATA_DIR: &str = "/var/lib/rancher/k3s";
 const NODE_ID: &str = "/etc/rancher/node/id";
 const CREDENTIAL_PROVIDERS: &str = "/var/lib/rancher/credentialprovider";
-/// The manifests that k3s writes itself. Their objects are imported; as add-ons, they would come back after their retirement.
+/// The manifests that k3s writes itself. Their objects are imported; if they were copied as add-ons, they would come back after being
+/// retired.
 const PACKAGED: [&str; 8] = [
     "ccm",
     "coredns",
@@ -33,7 +34,7 @@ const PACKAGED: [&str; 8] = [
 /// The entries that k3s writes into the kubelet's drop-in directory.
 const GENERATED: [&str; 2] = ["00-k3s-defaults.conf", "10-cli-config.conf"];
 
-/// Names and values, from the weakest source to the strongest.
+/// The names and values of k3s' settings, ordered from the lowest-priority source to the highest.
 struct Settings(Vec<(String, String)>);
 
 impl Settings {
@@ -128,7 +129,7 @@ pub fn plan(unit: &Unit, part: Part, own: OwnFlags) -> Result<Plan> {
     Ok(plan)
 }
 
-/// What k3s does without being told.
+/// Adds to the plan the settings that k3s applies by default.
 fn add_implied(plan: &mut Plan, settings: &Settings) {
     if !settings.disables("servicelb") {
         plan.set("allowed-unsafe-sysctls", K3S_SYSCTLS);

@@ -14,7 +14,7 @@ use super::unit::{Unit, flags};
 use super::{OwnFlags, containerd};
 use crate::KUBEADM_PKI;
 
-/// The manual has the manifests of the control plane moved here to stop it.
+/// The directory to which the manual has the operator move the control plane's manifests in order to stop it.
 const STOPPED: &str = "/etc/kubernetes";
 const MANIFESTS: [&str; 4] = [
     "kube-apiserver.yaml",
@@ -23,8 +23,8 @@ const MANIFESTS: [&str; 4] = [
     "etcd.yaml",
 ];
 
-/// The flags that connect kubeadm's components with each other, or whose subject `xebec import` has moved. A word is `name`,
-/// `name=value` or `prefix*`.
+/// The flags that need no translation, because they connect kubeadm's components with each other or concern data that `xebec import` has
+/// moved. Each pattern is `name`, `name=value` or `prefix*`.
 const NOT_NEEDED: &str = "\
     kubeconfig authentication-kubeconfig authorization-kubeconfig client-ca-file root-ca-file requestheader-* proxy-client-* \
     kubelet-client-* kubelet-certificate-authority kubelet-preferred-address-types etcd-* encryption-provider-config* \
@@ -34,7 +34,7 @@ const NOT_NEEDED: &str = "\
     service-cluster-ip-range allocate-node-cidrs=true allow-privileged=true enable-bootstrap-token-auth=true leader-elect* \
     use-service-account-credentials=true controllers=*,bootstrapsigner,tokencleaner enable-admission-plugins=NodeRestriction \
     authorization-mode=Node,RBAC flex-volume-plugin-dir";
-/// The other flags of etcd describe the old members.
+/// The flags of etcd that are migrated. Its other flags describe the old members.
 const OF_ETCD: &str = "quota-backend-bytes heartbeat-interval election-timeout";
 
 pub fn plan(unit: &Unit, part: Part, own: OwnFlags) -> Result<Plan> {
@@ -97,7 +97,7 @@ fn is_among(words: &str, name: &str, value: &str) -> bool {
     )
 }
 
-/// A component's flag means what it means behind k3s' `--COMPONENT-arg`.
+/// Adds the flags of a control plane component's static pod to the plan. Each flag is treated as it would be after k3s' `--COMPONENT-arg`.
 fn add_component(plan: &mut Plan, file: &Path, server: &Role) -> Result<()> {
     let pod = yaml(file)?;
     let component = file.file_stem().unwrap_or_default().to_string_lossy();
@@ -126,7 +126,7 @@ fn add_component(plan: &mut Plan, file: &Path, server: &Role) -> Result<()> {
     Ok(())
 }
 
-/// A path in the pod's container as the host knows it. Any other value stays as it is.
+/// Translates a path in the pod's container to the path on the host. Any other value is returned unchanged.
 fn on_the_host(pod: &Value, value: &str) -> String {
     let mounts = pod["spec"]["containers"][0].list(&["volumeMounts"]).iter();
     let paths = mounts.filter_map(|mount| {

@@ -1,4 +1,4 @@
-//! What will be done to one machine: the flags of Xebec, the files to copy, and what the operator must know or do first.
+//! The migration plan for one machine: Xebec's flags, the files to copy, and what the operator must know or do first.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
@@ -17,7 +17,7 @@ use crate::Credentials;
 
 pub const REGISTRIES: &str = "/etc/xebec/registries.yaml";
 pub const STATIC_PODS: &str = "agent/pod-manifests";
-/// How the names of flags end whose values are not printed.
+/// The name suffixes of the flags whose values are secret and not printed.
 const SECRET_FLAGS: [&str; 4] = ["token", "access-key", "secret-key", "s3-proxy"];
 /// The directories that go away with the old installation.
 const OLD_DIRECTORIES: [&str; 4] = [
@@ -35,10 +35,10 @@ pub enum Part {
 }
 
 struct NewFile {
-    /// A relative path is below the data directory.
+    /// The path of the file to write. A relative path is relative to the data directory.
     target: PathBuf,
     source: PathBuf,
-    /// The translation of the source; none for a copy.
+    /// The translated content of the source, or `None` if the source is copied unchanged.
     text: Option<String>,
 }
 
@@ -104,7 +104,7 @@ impl Plan {
         Some(last.value().to_owned())
     }
 
-    /// Clients keep using the names of the old API server's certificate.
+    /// Adds the names in the old API server's certificate as `--tls-san`, because clients keep using them.
     pub(super) fn add_tls_sans(&mut self, pki_dir: &Path) {
         match Credentials::read(pki_dir) {
             Ok(credentials) => credentials
@@ -172,7 +172,7 @@ impl Plan {
         Ok(())
     }
 
-    /// `source` is a directory of manifests, or one manifest.
+    /// Adds the copying of static pod manifests to the plan. `source` is a directory of manifests, or one manifest.
     pub(super) fn add_static_pods(&mut self, source: &Path, except: &[&str]) -> Result<()> {
         if source.is_file() {
             return self.add_copy(
@@ -185,7 +185,7 @@ impl Plan {
         })
     }
 
-    /// Leaves out the flags that later ones override.
+    /// Prints the plan, without the flags that later flags override.
     pub fn print(&self, data_dir: &Path) {
         let (mut shown, mut notes) = (Vec::new(), self.settings.notes.clone());
         for flag in self.settings.effective(&self.role().flags) {
@@ -228,7 +228,7 @@ impl Plan {
         section("Before --apply", &self.preconditions);
     }
 
-    /// Each file appears whole or not at all, so a second run completes an interrupted one.
+    /// Writes the plan's files. Each is written atomically, so a second run completes an interrupted one.
     pub fn write_files(&self, data_dir: &Path) -> Result<()> {
         for file in &self.files {
             let target = data_dir.join(&file.target);

@@ -1,4 +1,4 @@
-//! The command line and the environment of a systemd service, from its files: the service is stopped when they are needed.
+//! Reads the command line and the environment of a systemd service from its files, because the service is stopped when they are needed.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 
 use super::plan::{names_in, read};
 
-/// A file in a later directory hides one of the same name in an earlier directory.
+/// The directories of systemd's unit files. A file in a later directory overrides one of the same name in an earlier directory.
 const DIRECTORIES: [&str; 5] = [
     "/lib/systemd/system",
     "/usr/lib/systemd/system",
@@ -26,7 +26,7 @@ pub struct Unit {
 }
 
 impl Unit {
-    /// None if the service is not installed.
+    /// Reads the unit of the service `name`. Returns `None` if the service is not installed.
     pub fn read(name: &'static str) -> Result<Option<Self>> {
         let files =
             DIRECTORIES.map(|directory| Path::new(directory).join(format!("{name}.service")));

@@ -50,7 +50,7 @@ struct Endpoint {
     hints: Option<Vec<u8>>,
 }
 
-/// The same value with the field numbers of `v1`.
+/// Rewrites a stored `v1beta1` EndpointSlice with the protobuf field numbers of `v1`.
 pub fn renumbered(stored: &[u8]) -> Option<Vec<u8>> {
     let mut envelope = Envelope::decode(stored.strip_prefix(PROTOBUF_MAGIC)?).ok()?;
     for endpoint in &mut envelope.slice.endpoints {
@@ -59,7 +59,7 @@ pub fn renumbered(stored: &[u8]) -> Option<Vec<u8>> {
     Some([PROTOBUF_MAGIC.to_vec(), envelope.encode_to_vec()].concat())
 }
 
-/// Zone and node were entries of `topology`.
+/// Converts an EndpointSlice from `v1beta1`, in which zone and node were entries of `topology`, to `v1`.
 pub fn to_v1(slice: &mut Value) {
     const TOPOLOGY: &str = "deprecatedTopology";
     for endpoint in items(slice, "endpoints") {

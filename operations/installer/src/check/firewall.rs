@@ -1,4 +1,5 @@
-//! Firewalls of the host that would drop the cluster's packets. In nftables a packet must pass every table, so ours cannot overrule them.
+//! Detects host firewalls that would drop the cluster's packets. In nftables a packet must pass every table, so Xebec's own table cannot
+//! override them.
 
 mod commands;
 
@@ -76,7 +77,7 @@ pub fn check(options: &Options) -> Vec<PreflightFailure> {
     found
 }
 
-/// What must pass a chain.
+/// The traffic that a firewall chain must allow.
 #[derive(Clone, Copy)]
 struct Needs<'a> {
     ports: &'a [(u16, &'a str)],
@@ -99,7 +100,8 @@ fn subnet(options: &Options) -> Option<IpNet> {
     subnet.filter(|subnet| subnet.prefix_len() < subnet.max_prefix_len())
 }
 
-/// The table `filter` as one rule. `nft` shows neither legacy iptables, nor the target REJECT and lists of ports of either kind.
+/// Represents the saved iptables table `filter` as one nftables-style rule. It is needed because `nft` shows neither legacy iptables rules,
+/// nor the target REJECT and port lists of either iptables variant.
 fn iptables_rule(family: &str, saved: &str) -> Value {
     json!({"family": family, "table": "filter", "chain": "", "expr": saved.replace('\n', " ")})
 }
@@ -112,7 +114,7 @@ fn check_iptables(family: &str, saved: &str, needs: Needs<'_>) -> Option<Preflig
     check_chain(&chain, &[&rule], needs)
 }
 
-/// A chain that drops by default must have rules that name our bridge and ports. Rules by address or range are not understood, so
+/// Checks that a chain that drops by default has rules that name Xebec's bridge and ports. Rules by address or range are not understood, so
 /// only a chain without any rule is an error.
 fn check_chain(chain: &Value, rules: &[&Value], needs: Needs<'_>) -> Option<PreflightFailure> {
     let [family, table, name, hook] =

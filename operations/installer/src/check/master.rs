@@ -8,9 +8,10 @@ use jiff::fmt::rfc2822::DateTimeParser;
 use node::PreflightFailure;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// More than the header's rounding and a slow response explain.
+/// The clock difference in seconds above which a warning is shown. It is more than the rounding of the response header and a slow response
+/// can explain.
 const NOTICED_SECONDS: u64 = 5;
-/// Tokens that were just issued are refused.
+/// The clock difference in seconds above which the check fails, because tokens that were just issued would be rejected.
 const FATAL_SECONDS: u64 = 60;
 
 pub async fn responds(url: &str) -> bool {
@@ -20,7 +21,8 @@ pub async fn responds(url: &str) -> bool {
     )
 }
 
-/// `may_be_down`: the machine has joined and knows other masters, or it will wait for this one.
+/// Checks that the master at `url` is reachable and that its clock agrees with this machine's. `may_be_down` is set if the machine has
+/// joined and knows other masters, or will wait for this one.
 pub async fn check(url: &str, may_be_down: bool) -> Vec<PreflightFailure> {
     let theirs = tokio::time::timeout(RESPONSE_TIMEOUT, time_at(url)).await;
     let lack = match theirs.context("timed out").flatten() {

@@ -1,4 +1,4 @@
-//! Whether the kernel takes the rules and devices of this node's network, and whether the cluster's addresses are free here.
+//! Checks that the kernel accepts the rules and devices of this node's network, and that the cluster's addresses are free on this machine.
 
 use cluster_settings::{ClusterSettings, Values};
 use node::PreflightFailure;

@@ -1,4 +1,4 @@
-//! Whether the cluster accepts the join token for this role. Nothing joins.
+//! Checks that the cluster accepts the join token for this role, without joining.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ pub async fn check(role: &Role, url: &str, token: &str) -> Vec<PreflightFailure>
     }
 }
 
-/// A new token helps only if the master was reached.
+/// Returns the advice for a failed token check. It suggests a new token only if the master was reached.
 fn advice(role: &Role, error: &anyhow::Error) -> String {
     let create = format!(
         "run `xebec token create --role {}` on a master",

@@ -16,7 +16,8 @@ pub struct Change<'a> {
 }
 
 impl Change<'_> {
-    /// Up: the leader is the last master, so that leadership moves once, and nodes follow. Down: nodes come first.
+    /// Returns the sort key for the order in which machines change. In an upgrade the leader is the last master, so that leadership moves
+    /// only once, and nodes follow. In a downgrade nodes come first.
     pub fn order(&self) -> (bool, bool) {
         let machine = self.remote.machine;
         (
@@ -76,7 +77,7 @@ impl Change<'_> {
         self.restart("revert", &self.from, cluster, args).await
     }
 
-    /// Takes the step; one start of the service must then get well and stay so.
+    /// Runs `step` on the machine, and then requires that a single start of the service becomes healthy and stays so.
     async fn restart(
         &self,
         step: &str,

@@ -10,10 +10,10 @@ use serde_json::Value;
 const V0_3: Version = Version::new(0, 3, 0);
 const V0_4: Version = Version::new(0, 4, 0);
 const V0_5: Version = Version::new(0, 5, 0);
-/// Before 0.4, a leader ignores responses that take longer.
+/// The longest round trip in milliseconds that version 0.3 supports. Before 0.4, a leader ignores responses that take longer.
 const MAX_ROUND_TRIP_MS_OF_0_3: u64 = 100;
 
-/// Where the cluster's settings are.
+/// The API path of the ConfigMap that holds the cluster's settings.
 const SETTINGS: &str = "/api/v1/namespaces/kube-system/configmaps/xebec-config";
 
 fn has(object: &Value, field: &str) -> bool {
@@ -30,7 +30,7 @@ async fn get(client: &Client, path: &str) -> Result<Value> {
     Ok(client.request(request).await?)
 }
 
-/// A master that has gone back already reports none of it.
+/// Returns the features in use that need version 0.4. A master that has already been downgraded reports none of them.
 async fn needs_0_4(client: &Client) -> Result<Vec<String>> {
     let own = member::list(client).await?.own;
     let Some(redundancy) = own.redundancy else {
@@ -70,7 +70,7 @@ fn unknown_to_0_3(round_trip_ms: u64, is_copy: bool) -> Vec<String> {
     needs
 }
 
-/// Refuses a way back on which something would stop working.
+/// Rejects a downgrade after which a feature in use would stop working.
 pub async fn check(client: &Client, from: &Version, to: &Version) -> Result<()> {
     ensure!(
         !(to < from && *to < V0_3),
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn distant_members_and_copies_do_not_go_back_to_0_3() {
+    fn clusters_with_distant_members_and_copies_cannot_be_downgraded_to_0_3() {
         assert!(unknown_to_0_3(80, false).is_empty());
         assert!(unknown_to_0_3(120, false)[0].contains("120 ms apart"));
         assert!(unknown_to_0_3(0, true)[0].contains("copy"));

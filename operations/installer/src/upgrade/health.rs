@@ -29,7 +29,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Whether quorum counts on it.
+    /// Returns whether the machine's member counts towards the quorum.
     pub fn votes(&self) -> bool {
         self.service != Service::AGENT
     }
@@ -48,13 +48,13 @@ impl Machine {
 }
 
 pub struct Cluster {
-    /// Masters first, each kind by name.
+    /// The cluster's machines: masters first, and each kind sorted by name.
     pub machines: Vec<Machine>,
     masters: Vec<(String, Client)>,
 }
 
 impl Cluster {
-    /// Nodes in `skipped`, and those that run a kubelet, are no concern.
+    /// Finds the cluster's machines, except for the nodes in `skipped` and the nodes that run a kubelet.
     pub async fn find(args: &ClusterAccess, skipped: &[String]) -> Result<Self> {
         let client = args.client().await?;
         let mut members = member::list(&client).await?.members;
@@ -108,7 +108,7 @@ impl Cluster {
         Ok(Self { machines, masters })
     }
 
-    /// A master that serves now.
+    /// Returns a client of a master that is serving now.
     pub async fn client(&self) -> Result<Client> {
         let asked = self.masters.iter().map(|(_, client)| {
             Box::pin(async move { serves(client).await.map(|()| client.clone()) })
@@ -116,7 +116,8 @@ impl Cluster {
         Ok(select_ok(asked).await?.0)
     }
 
-    /// These masters serve current data, and vote. The witness, if it is meant, has caught up.
+    /// Fails unless the masters that `which` selects serve current data and vote. If it selects the witness, the witness must have caught
+    /// up.
     pub async fn masters_serve(&self, which: impl Fn(&str) -> bool) -> Result<()> {
         let voters = || self.machines.iter().filter(|machine| machine.votes());
         if let Some(witness) =
@@ -157,7 +158,7 @@ impl Cluster {
         try_join_all(asked).await.map(drop)
     }
 
-    /// These machines serve, and their nodes are Ready.
+    /// Fails unless the machines that `which` selects serve, and their nodes are Ready.
     pub async fn are_healthy(&self, which: impl Fn(&str) -> bool) -> Result<()> {
         self.masters_serve(&which).await?;
         for node in status::nodes(&self.client().await?).await? {
@@ -198,13 +199,13 @@ impl Cluster {
     }
 }
 
-/// A problem of one of these members. That the cluster has only two voters is no reason against an upgrade.
+/// Returns the first problem of a member that `which` selects. A cluster having only two voters is no reason against an upgrade.
 fn first_problem(view: Redundancy, which: impl Fn(&str) -> bool) -> Option<(String, Problem)> {
     let is_meant = |who: &str| who.split_once(' ').is_some_and(|(_, name)| which(name));
     view.problems.into_iter().find(|(who, _)| is_meant(who))
 }
 
-/// A list is answered only by a master that has caught up with the leader.
+/// Checks that a master serves a list request, which it does only once it has caught up with the leader.
 async fn serves(client: &Client) -> Result<()> {
     status::api(client).await?;
     Api::<Node>::all(client.clone())
@@ -221,7 +222,7 @@ fn runs_xebec(node: &Node) -> bool {
     info.is_some_and(|info| info.kubelet_version.contains("+xebec"))
 }
 
-/// Parsed, since a node writes it itself and it goes into a command line.
+/// Returns the Node's IP address. It is parsed, because the node writes it itself and it goes into a command line.
 fn address_of(node: &Node) -> Option<IpAddr> {
     let mut addresses = node.status.as_ref()?.addresses.as_ref()?.iter();
     addresses
@@ -257,7 +258,7 @@ impl PodState {
     }
 }
 
-/// Pods that were ready are so still, with the same containers.
+/// Fails unless the pods that were ready `before` are still ready, with the same containers.
 pub fn unharmed(before: &[PodState], now: &[PodState]) -> Result<()> {
     for was in before.iter().filter(|was| was.is_ready) {
         if let Some(is) = now.iter().find(|is| is.uid == was.uid) {
@@ -302,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn only_harm_to_ready_pods_is_a_doubt() {
+    fn upgrade_check_fails_only_if_previously_ready_pods_are_disrupted() {
         let pod = |(uid, is_ready, restarts): (&str, bool, i64)| {
             [PodState {
                 uid: uid.into(),

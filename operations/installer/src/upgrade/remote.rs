@@ -14,10 +14,10 @@ use tokio::process::{Child, Command};
 use super::health::Machine;
 
 const STEPS: &str = include_str!("steps.sh");
-/// Enough to send a package over a slow link.
+/// The timeout of one remote step, which is long enough to send a package over a slow link.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// A binary.
+/// A build of the Xebec binary, identified by its checksum and version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Build {
     pub checksum: String,
@@ -57,7 +57,8 @@ fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
-/// Makes OpenSSH give up on a dead link after 30 s. The first value of an option wins, so the user's own hold.
+/// Adds keepalive options that make OpenSSH give up on a dead link after 30 s. The first value of an option wins, so the user's own options
+/// take precedence.
 fn with_keepalive(command: &str) -> String {
     let program = command.split_whitespace().next().unwrap_or_default();
     match program.rsplit('/').next() {
@@ -113,7 +114,7 @@ impl Remote<'_> {
         self.finish(self.spawn(step, Stdio::null())?).await
     }
 
-    /// Keeps other upgrades out until the response is dropped, or this process ends.
+    /// Locks out other upgrades until the returned child process is dropped, or this process ends.
     pub async fn lock(self) -> Result<Child> {
         let mut child = self.spawn(&["lock"], Stdio::piped())?;
         if child
@@ -143,7 +144,7 @@ impl Remote<'_> {
         })
     }
 
-    /// Brings a file there, or else takes the version before, and tries whether it runs.
+    /// Copies `file` to the machine, or else selects the previous version, and checks that the binary runs.
     pub async fn stage(self, file: Option<&Path>) -> Result<Build> {
         let (kind, input) = match file {
             None => ("previous", Stdio::null()),
@@ -162,7 +163,7 @@ impl Remote<'_> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn only_openssh_gets_its_options() {
+    fn keepalive_options_are_added_only_to_openssh_commands() {
         for (command, gets) in [("ssh", true), ("/bin/ssh -l a", true), ("tsh ssh", false)] {
             let line = super::with_keepalive(command);
             assert!(line.starts_with(command));

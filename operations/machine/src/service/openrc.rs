@@ -12,7 +12,7 @@ use crate::output;
 const SCRIPT: &str = include_str!("../../../../packaging/openrc/xebec.sh");
 const LOGROTATE: &str = include_str!("../../../../packaging/openrc/logrotate");
 const LOGROTATE_FILE: &str = "/etc/logrotate.d/xebec";
-/// Names the runlevel.
+/// The file that holds OpenRC's current runlevel.
 const SOFTLEVEL: &str = "/run/openrc/softlevel";
 
 pub struct OpenRc(pub Service);
@@ -39,7 +39,7 @@ impl OpenRc {
         output("rc-service", &[&self.0.name(), action]).map(drop)
     }
 
-    /// What supervise-daemon has recorded.
+    /// Returns the value `name` that supervise-daemon has recorded for the service.
     fn value(&self, name: &str) -> Option<u32> {
         number_in(format!("/run/openrc/options/{}/{name}", self.0.name()))
     }

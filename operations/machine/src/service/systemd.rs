@@ -18,7 +18,7 @@ pub fn runs() -> bool {
     Path::new("/run/systemd/system").is_dir()
 }
 
-/// Lets systemd read the units again.
+/// Makes systemd reload its units.
 fn reload() -> Result<()> {
     if runs() {
         output("systemctl", &["daemon-reload"])?;
@@ -38,12 +38,12 @@ impl Systemd {
             .join("data-dir.conf")
     }
 
-    /// `systemctl ARGUMENTS NAME`
+    /// Runs `systemctl ARGUMENTS NAME` for this service, and returns its output.
     fn control(&self, arguments: &[&str]) -> Result<String> {
         output("systemctl", &[arguments, &[&self.0.name()]].concat())
     }
 
-    /// Several properties by one call, in the order of `names`.
+    /// Returns several properties of the unit with one call, in the order of `names`.
     fn properties<const N: usize>(&self, names: [&str; N]) -> Result<[String; N]> {
         let shown = self.control(&["show", "--property", &names.join(",")])?;
         Ok(names.map(|name| {
@@ -175,7 +175,7 @@ fn mounts(data_dir: &Path, local_storage: Option<&Path>) -> Result<String> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_service_waits_for_the_disks_behind_links() {
+    fn service_waits_for_the_mounts_that_its_symlinks_point_to() {
         let root = tempfile::tempdir().unwrap();
         let (data, disk) = (root.path().join("100% data"), root.path().join("disk"));
         std::fs::create_dir_all(data.join("agent")).unwrap();

@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::Saved;
 
-/// What one request carries, and a transfer holds in memory.
+/// The size of one part of a transfer: what one request carries, and what a transfer holds in memory.
 const PART_BYTES: u64 = 8 << 20;
 const RETRIES: usize = 3;
 /// The value of `--etcd-s3-proxy` that overrides the environment.
@@ -31,7 +31,7 @@ const AMAZON: &str = "s3.amazonaws.com";
 #[derive(Default)]
 pub struct BucketOptions {
     pub endpoint: Option<String>,
-    /// Certificates in PEM.
+    /// The CA certificates of the S3 endpoint, in PEM.
     pub endpoint_ca: Option<String>,
     pub skip_ssl_verify: bool,
     pub insecure: bool,
@@ -130,13 +130,13 @@ fn client_options(options: &BucketOptions, url: &str) -> Result<ClientOptions> {
     })
 }
 
-/// On one line, and without the causes that its text repeats.
+/// Formats a storage error on one line, without the causes that its text repeats.
 fn brief(error: object_store::Error) -> anyhow::Error {
     anyhow!(health::describe(&error).replace('\n', " "))
 }
 
 impl Bucket {
-    /// Checks the flags, and sends nothing.
+    /// Creates the bucket's client and validates the flags, without sending any request.
     pub fn new(options: &BucketOptions) -> Result<Self> {
         let name = given(&options.bucket).context("--etcd-s3 needs --etcd-s3-bucket")?;
         let url = url(options, name)?;
@@ -209,12 +209,12 @@ impl Bucket {
         Ok(saved)
     }
 
-    /// False also if the storage does not tell.
+    /// Returns whether the bucket has an object with this name. It also returns false if the request fails.
     pub(super) async fn has(&self, name: &str) -> Result<bool> {
         Ok(self.client.head(&self.key(name)?).await.is_ok())
     }
 
-    /// Under the file's name.
+    /// Uploads a file to the bucket under the file's name.
     pub async fn upload(&self, file: &Path) -> Result<()> {
         let name = file.file_name().unwrap_or_default().to_string_lossy();
         let uploaded = self
@@ -278,7 +278,7 @@ impl Bucket {
         sent
     }
 
-    /// The file gets its name once its checksums were verified.
+    /// Downloads the snapshot `name` to `file`. The file gets its final name only after its checksums were verified.
     pub async fn download(&self, name: &str, file: &Path) -> Result<()> {
         let key = &self.key(name)?;
         let failed = || format!("cannot download {self}/{name}");
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn options_make_the_url_of_the_bucket() {
+    fn bucket_url_follows_from_the_options() {
         for (endpoint, insecure, lookup_by_dns, expect) in [
             (
                 "",

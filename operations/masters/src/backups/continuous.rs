@@ -36,7 +36,7 @@ use times::Times;
 const FIX: &str = "check that the bucket or folder of the continuous backup can be read and written; if it is full, lower --continuous-backup-retention; it is retried";
 /// How long changes are collected for one segment.
 const INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 3_000 });
-/// How often the leader records that it is idle, and checks that the archive still has its snapshot. Far below the five minutes of
+/// How often the leader records that it is idle, and checks that the archive still has its snapshot. This is far below the five minutes of
 /// history that compaction leaves.
 const HOUSEKEEPING: Duration = INTERVAL.saturating_mul(20);
 
@@ -52,7 +52,7 @@ pub(super) struct Backup {
     retention: Duration,
     store: Store,
     times: Times,
-    /// How far this master has written the archive. None unless it uploads, or did so until it was stopped.
+    /// The position up to which this master has written the archive. `None` unless it is uploading, or was until it was stopped.
     end: Mutex<Option<(Timeline, Position)>>,
     pub progress: Arc<Progress>,
     check: Check,
@@ -73,7 +73,7 @@ impl Backup {
         }
     }
 
-    /// Runs until it is dropped, or the store stops.
+    /// Runs this master's part in the continuous backup, until the future is dropped or the store stops.
     pub async fn run(self: Arc<Self>, server: PathBuf) {
         let _metrics = self.progress.clone().show();
         while copy::is_copy(&server) {

@@ -1,4 +1,4 @@
-//! One snapshot on its way into a file.
+//! Saves a streamed snapshot to a file.
 
 use std::path::Path;
 
@@ -9,7 +9,8 @@ use futures::{Stream, TryStreamExt};
 use raft_store::SnapshotStatus;
 use tokio::task::spawn_blocking;
 
-/// Saves beside the file, checks what came, and only then gives it its name: nobody takes half a snapshot for a backup.
+/// Saves a snapshot to a temporary file beside `file`, verifies it, and only then renames it, so that a partial snapshot is never mistaken
+/// for a backup.
 pub async fn save(
     file: &Path,
     mut blocks: impl Stream<Item = Result<Bytes>> + Unpin,

@@ -10,16 +10,16 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
-/// The whole name of a snapshot that was taken on demand, which no retention deletes.
+/// The format of the whole file name of a snapshot that was taken on demand. Retention never deletes such a snapshot.
 pub const ON_DEMAND_NAME: &str = "on-demand-%Y-%m-%dT%H%M%S%.3fZ.snapshot";
-/// What follows the prefix.
+/// The format of a scheduled snapshot's file name after the prefix.
 const NAME: &str = "%Y-%m-%dT%H%M%SZ.snapshot";
 
 #[derive(Clone)]
 pub struct Folder {
     pub path: PathBuf,
     pub prefix: String,
-    /// How many are kept; 0 keeps all.
+    /// The number of snapshots to keep; 0 keeps all.
     pub retention: usize,
 }
 
@@ -28,7 +28,7 @@ impl Folder {
         format!("{}{}", self.prefix, taken.strftime(NAME))
     }
 
-    /// The time in a name, if that is one of ours.
+    /// Parses the time from a snapshot's file name, if the name is one of this master's.
     pub fn taken(&self, name: &str) -> Option<Timestamp> {
         let time = DateTime::strptime(NAME, name.strip_prefix(&self.prefix)?).ok()?;
         TimeZone::UTC.to_timestamp(time).ok()
@@ -51,7 +51,7 @@ impl Folder {
         Ok(files)
     }
 
-    /// When the newest one was taken that is whole now.
+    /// Returns the time of the newest snapshot that is still intact.
     pub fn last_good(&self) -> Result<Option<Timestamp>> {
         let mut files = self.list("")?.into_iter();
         let good = files.find(|(_, file)| raft_store::snapshot_status(file).is_ok());
@@ -79,7 +79,8 @@ impl Folder {
         Ok(disk.bytes.available)
     }
 
-    /// Those beyond the retention. The one of `latest` stays; those that a wrong clock has dated later go first.
+    /// Returns the snapshots that are beyond the retention. The snapshot of `latest` stays, and those that a wrong clock has dated later
+    /// are deleted first.
     pub fn surplus(&self, mut all: Vec<Timestamp>, latest: Timestamp) -> Vec<Timestamp> {
         all.retain(|taken| taken.as_second() != latest.as_second());
         all.sort_by_key(|taken| (*taken > latest, std::cmp::Reverse(*taken)));
@@ -99,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_our_oldest_go() {
+    fn retention_deletes_only_the_oldest_snapshots_of_this_master() {
         for (retention, latest, expect) in [
             (2, 4, &[4, 3][..]),
             (2, 1, &[4, 1]),

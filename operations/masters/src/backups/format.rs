@@ -7,7 +7,7 @@ use etcd_snapshot::{Change, Snapshot};
 use health::describe;
 use raft_store::{EventKind, KeyValue, Loader, RestoreOptions, SnapshotStatus};
 
-/// Reads the file through, and checks it.
+/// Reads a whole snapshot file, verifies it, and returns its status.
 pub fn status(file: &Path) -> Result<SnapshotStatus> {
     if !etcd_snapshot::is_snapshot(file) {
         return raft_store::snapshot_status(file).map_err(|error| anyhow!(describe(&error)));

@@ -14,7 +14,7 @@ pub static UPLOADS: CounterVec<1> = Component::Store.counter(
     ["result"],
 );
 
-/// Shows the report as long as the result lives.
+/// Exports the snapshot report as metrics, as long as the returned collector lives.
 #[rustfmt::skip]
 pub fn show(report: watch::Receiver<Report>, schedule: Schedule) -> Collector {
     let started = Timestamp::now();

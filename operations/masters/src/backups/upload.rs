@@ -15,7 +15,8 @@ use crate::copy;
 pub const FIX: &str = "check the --etcd-s3 flags, and that the key may list, write and delete in the bucket; it is retried every minute";
 const RETRY: Duration = Duration::from_secs(60);
 
-/// `folder` has the retention of the bucket. The first round runs at once, so that wrong flags show before a snapshot is due.
+/// Uploads each new scheduled snapshot to the bucket, and prunes there. `folder` has the retention of the bucket. The first round runs at
+/// once, so that wrong flags show before a snapshot is due.
 pub async fn run(
     bucket: Bucket,
     folder: Folder,

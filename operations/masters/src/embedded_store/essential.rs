@@ -1,11 +1,11 @@
-//! Which writes of the API go on while the store's disks are low: those that free space, keep nodes and controllers working, or
-//! belong to a master's start. Pure.
+//! Decides which writes of the API are still accepted while the store's disks are low: those that free space, keep nodes and controllers
+//! working, or belong to a master's start. Pure.
 
 use api_server::{Compare, Op, Txn};
 
 use crate::disk::is_terminating;
 
-/// Keys that may be created and updated.
+/// The prefixes of the keys that may be created and updated while disks are low.
 const WRITABLE: [&str; 10] = [
     "/registry/leases/",
     "/registry/minions/",
@@ -20,7 +20,8 @@ const WRITABLE: [&str; 10] = [
     "/xebec/",
 ];
 
-/// Keys that may be updated: pods, what scales them down, and what follows or guards their deletion.
+/// The prefixes of the keys that may be updated while disks are low: pods, the objects that scale them down, and the objects that follow or
+/// guard their deletion.
 const UPDATABLE: [&str; 15] = [
     "/registry/pods/",
     "/registry/deployments/",
@@ -39,7 +40,8 @@ const UPDATABLE: [&str; 15] = [
     "/registry/endpointslices/",
 ];
 
-/// The first operation decides: the others keep allocations and quotas in step with it.
+/// Returns whether a transaction is accepted while disks are low. Its first operation decides, because the others only keep allocations and
+/// quotas in step with it.
 pub fn is_essential(txn: &Txn) -> bool {
     let Some(Op::Put { key, value, .. }) = txn.then.first() else {
         return true;
@@ -56,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_frees_space_goes_on_and_nothing_new_is_stored() {
+    fn low_disk_allows_writes_that_free_space_and_rejects_new_objects() {
         let (create, update) = (0, 7);
         let terminating = r#"{"metadata":{"deletionTimestamp":"2030-01-01T00:00:00Z"}}"#;
         for (key, revision, value, essential) in [

@@ -1,5 +1,5 @@
-//! The notice of a restore or reset, and its signature: HMAC-SHA256 under the private key of the store's peer CA, which all
-//! masters hold and nobody else.
+//! The notice of a restore or reset, and its signature: HMAC-SHA256 keyed with the private key of the store's peer CA, which only the
+//! masters hold.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -8,9 +8,9 @@ use std::path::Path;
 use aws_lc_rs::hmac;
 use serde::{Deserialize, Serialize};
 
-/// Below `DATA_DIR/server`.
+/// The path of the peer CA's private key, relative to `DATA_DIR/server`.
 pub const KEY_FILE: &str = "tls/etcd/peer-ca.key";
-/// Says what is signed, so that nothing else is taken for it.
+/// A domain separator in the signed data, so that no other signed message is mistaken for a notice.
 const PURPOSE: &[u8] = b"xebec cluster reset 1\n";
 const SIGNATURE_BYTES: usize = 32;
 
@@ -18,14 +18,15 @@ const SIGNATURE_BYTES: usize = 32;
 pub struct Notice {
     /// The id of the new cluster.
     pub cluster: u64,
-    /// The cluster ids that have ended.
+    /// The ids of the clusters that the new cluster replaces.
     pub replaces: BTreeSet<u64>,
     /// The URL of a master of the new cluster.
     pub api: String,
 }
 
 impl Notice {
-    /// Ids are never used twice, so a replayed or older notice names only clusters that have ended anyway.
+    /// Returns whether this notice replaces `cluster`. Cluster ids are never reused, so a replayed or older notice names only clusters that
+    /// have been replaced anyway.
     pub fn ends(&self, cluster: u64) -> bool {
         cluster != self.cluster && self.replaces.contains(&cluster)
     }
@@ -43,7 +44,7 @@ impl Key {
         Ok(Self(hmac::Key::new(hmac::HMAC_SHA256, &secret)))
     }
 
-    /// `signature | JSON`
+    /// Signs a notice. The result is `signature | JSON`.
     pub fn sign(&self, notice: &Notice) -> Vec<u8> {
         let json = notice.to_json();
         let signature = hmac::sign(&self.0, &[PURPOSE, &json].concat());

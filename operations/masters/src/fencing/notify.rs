@@ -1,4 +1,4 @@
-//! Shows the notice of the last restore or reset to the former members' addresses, until each has stopped or rejoined.
+//! Sends the notice of the last restore or reset to the addresses of the former members, until each of them has stopped or rejoined.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -19,11 +19,11 @@ use super::{Response, peer_port};
 use crate::member::peer_tls;
 use crate::reset::record::{self, Record};
 
-/// Short, since two former masters that come back together accept writes until they are notified.
+/// The interval between notices. It is short, because two former masters that restart together accept writes until they are notified.
 const PERIOD: Duration = Duration::from_secs(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Runs until `stop`. `api` is where this master serves.
+/// Notifies former members of the last restore or reset until `stop` is cancelled. `api` is the address of this master's API.
 pub fn notify_of_reset(
     store: &Store,
     server: PathBuf,
@@ -66,7 +66,8 @@ impl Notifier {
         }
     }
 
-    /// From this member's own state, which needs no majority. A member that joins has none until it has caught up.
+    /// Reads the record of the last restore or reset from this member's local state, which needs no quorum. A joining member has no record
+    /// until it has caught up.
     fn record(&self) -> Result<Option<Record>> {
         let found = self.store.range_serializable(&RangeRequest {
             range: KeyRange::single(Bytes::from_static(record::KEY)),
@@ -122,7 +123,8 @@ impl Notifier {
         Ok(())
     }
 
-    /// A write that fails, or that undoes another master's, costs no more than further notices.
+    /// Writes the reset record to the store. If the write fails or overwrites another master's, the only cost is that some notices are sent
+    /// again.
     async fn save(&self, record: &Record) {
         let put = self.store.put(PutRequest {
             key: Bytes::from_static(record::KEY),

@@ -1,7 +1,8 @@
-//! Notices on the store's peer port: distinguished from the peer protocol by their first bytes, behind the same mutual TLS.
+//! Fencing notices on the store's peer port. They use the same mutual TLS as the peer protocol, and are distinguished from it by their
+//! first bytes.
 //!
-//! A notice is `MAGIC | length (u16) | signed notice`, its response one byte. To a member of 0.2 the magic is the length of a
-//! frame that is too large: it closes the connection.
+//! A notice is `MAGIC | length (u16) | signed notice`, and its response is one byte. A member of version 0.2 reads the magic as the length
+//! of an oversized frame, and closes the connection.
 
 use std::io;
 use std::path::PathBuf;
@@ -16,18 +17,18 @@ use tokio::time::timeout;
 use super::Fenced;
 
 const MAGIC: [u8; 4] = *b"RSET";
-/// How long a caller may take to show what it wants.
+/// How long a new connection may take to send the first bytes, which identify its protocol.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(5);
-/// Connections that have not shown it yet.
+/// The maximum number of connections whose protocol is not yet known.
 const MAX_UNSORTED: usize = 64;
 
 type Stream = Box<dyn PeerStream>;
 
-/// The network of a master's member.
+/// The peer network of a master's store member, which also handles fencing notices.
 #[derive(Clone)]
 pub struct PeerPort {
     pub tcp: Tcp,
-    /// `DATA_DIR/server`
+    /// The path of `DATA_DIR/server`.
     pub server: PathBuf,
     pub fenced: Fenced,
 }
@@ -73,7 +74,7 @@ impl PeerListener for Listener {
 }
 
 impl PeerPort {
-    /// Handles a notice; returns any other connection unread.
+    /// Handles the connection if it carries a fencing notice. Returns any other connection with none of its bytes consumed.
     async fn sort(self, stream: Stream) -> io::Result<Option<Stream>> {
         // Larger reads pass the buffer by.
         let mut stream = BufReader::with_capacity(MAGIC.len(), stream);
@@ -89,7 +90,7 @@ impl PeerPort {
     }
 }
 
-/// Shows a signed notice to whoever listens at a peer URL; its response.
+/// Sends a signed fencing notice to a peer URL, and returns the response byte.
 pub async fn show(tcp: &Tcp, url: &str, signed: &[u8]) -> io::Result<u8> {
     let length = u16::try_from(signed.len()).map_err(io::Error::other)?;
     let mut stream = tcp.dial(url).await?;

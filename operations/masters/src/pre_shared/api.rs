@@ -1,4 +1,4 @@
-//! A master's side of the exchange, and the routes by which administrators change the tokens.
+//! A master's side of the pre-shared token exchange, and the routes by which administrators change the tokens.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -23,15 +23,15 @@ use super::{EXCHANGE, PATH, PreSharedToken};
 use crate::join_token::{BootstrapToken, JoinToken, NAMESPACE, Role};
 use crate::{json_key, server_token};
 
-/// Exchanges that have begun; a further one replaces the oldest.
+/// The maximum number of unfinished token exchanges. A further exchange evicts the oldest.
 const MAX_SESSIONS: usize = 4096;
 const SESSION_TIMEOUT: Duration = Duration::from_secs(60);
-/// Proofs that wait for their verification.
+/// The maximum number of proofs that are queued for verification.
 const MAX_QUEUED: usize = 256;
-/// No proof is verified for so long after a wrong one.
+/// How long the verification of proofs pauses after a wrong proof.
 const DELAY_AFTER_FAILURE: Duration = Duration::from_millis(100);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// Of the join token. After `xebec cluster rejoin`, a person may have to start the master.
+/// The lifetime of an issued join token. It allows for a person having to start the master after `xebec cluster rejoin`.
 const TTL: SignedDuration = SignedDuration::from_hours(1);
 
 struct Session {
@@ -50,9 +50,9 @@ struct Attempt {
 /// The handler of [`PATH`].
 pub struct Api {
     store: Store,
-    /// `DATA_DIR/server`
+    /// The path of `DATA_DIR/server`.
     server: PathBuf,
-    /// With the revision of their record: decryption is slow by design.
+    /// A cache of the decrypted tokens, with the revision of their record, because decryption is slow by design.
     tokens: Mutex<(i64, BTreeMap<Scope, PreSharedToken>)>,
     sessions: Mutex<VecDeque<Session>>,
     attempts: mpsc::Sender<Attempt>,
@@ -94,7 +94,7 @@ impl Extension for Api {
 }
 
 impl Api {
-    /// No exchange finishes before the issuer runs.
+    /// Creates the handler and its [`Issuer`]. No exchange finishes until the issuer runs.
     pub fn new(store: Store, server: PathBuf) -> (Self, Issuer) {
         let (attempts, queue) = mpsc::channel(MAX_QUEUED);
         let api = Self {
@@ -192,7 +192,7 @@ impl Api {
 }
 
 impl Issuer {
-    /// `admin` creates the Secrets of the join tokens.
+    /// Verifies the queued proofs and issues join tokens, whose Secrets it creates with the `admin` client.
     pub async fn run(&self, admin: &Client, pki: &Pki) {
         let (mut queue, mut next_warning, mut failures) =
             (self.0.lock().await, Instant::now(), 0_u64);

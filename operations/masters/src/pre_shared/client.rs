@@ -1,4 +1,4 @@
-//! A joining machine's side of the exchange.
+//! A joining machine's side of the pre-shared token exchange.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::{EXCHANGE, PATH, PreSharedToken};
 use crate::join_token::{JoinToken, Role};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longer than a master's full queue of wrong proofs takes.
+/// The timeout of an exchange request. It is longer than a master takes to process a full queue of wrong proofs.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 
 #[derive(Debug, thiserror::Error)]

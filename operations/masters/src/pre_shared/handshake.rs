@@ -1,6 +1,6 @@
-//! The messages of the exchange, and SPAKE2 with key confirmation. It does no I/O.
+//! The messages of the pre-shared token exchange, and SPAKE2 with key confirmation. This module does no I/O.
 //!
-//! The machine proves its key first, so that a master sees and can delay every wrong guess. The master's proof is the authenticated
+//! The joining machine proves its key first, so that a master sees and can delay every wrong guess. The master's proof is the authenticated
 //! encryption of the join token.
 
 use aws_lc_rs::{constant_time, hmac};
@@ -17,9 +17,9 @@ pub type SessionId = [u8; 16];
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Scope {
-    /// It joins in every role, and decrypts snapshots.
+    /// The token that joins machines in every role, and decrypts snapshots.
     Server,
-    /// It joins only agents.
+    /// The token that joins only agents.
     Agent,
 }
 
@@ -36,13 +36,13 @@ impl Scope {
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Request {
-    /// The response is a [`Challenge`].
+    /// Starts an exchange. The response is a [`Challenge`].
     Start {
         role: Role,
         scope: Scope,
         message: Message,
     },
-    /// The response is a [`Grant`].
+    /// Finishes an exchange with the machine's proof. The response is a [`Grant`].
     Finish { session: SessionId, proof: String },
 }
 
@@ -57,7 +57,7 @@ pub struct Grant {
     encrypted: String,
 }
 
-/// The role is part of the key, so nobody on the way can change it.
+/// Starts one side of a SPAKE2 exchange. The role is bound into the key, so nobody can change it in transit.
 pub fn start(side: Side, role: Role, token: &PreSharedToken) -> (Spake2, Message) {
     Spake2::start(
         side,
@@ -94,7 +94,7 @@ impl SessionKey {
         Ok(Grant { encrypted })
     }
 
-    /// None if the other side has another key.
+    /// Decrypts the join token in `grant`. Returns `None` if the other side derived a different key.
     pub fn open(&self, grant: &Grant) -> Option<JoinToken> {
         encryption::decrypt_text(&self.derive("grant"), &grant.encrypted)?
             .parse()

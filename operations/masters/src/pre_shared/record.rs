@@ -19,14 +19,14 @@ pub const KEY: Bytes = Bytes::from_static(b"/xebec/pre-shared-tokens");
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Record {
-    /// Each is encrypted with the server token. None was disabled.
+    /// The pre-shared tokens by scope, each encrypted with the server token. `None` marks a token that was disabled.
     tokens: BTreeMap<Scope, Option<String>>,
-    /// Encrypted with the token of [`Scope::Server`].
+    /// The server token, encrypted with the pre-shared token of [`Scope::Server`].
     server_token: Option<String>,
 }
 
 impl Record {
-    /// With the revision of its last change.
+    /// Reads the record from the store, and returns it with the revision of its last change.
     pub(super) async fn read(store: &Store) -> Result<(i64, Self)> {
         Ok(json_key::get(store, KEY).await?.unwrap_or_default())
     }
@@ -81,7 +81,8 @@ pub async fn adopt_flags(store: &Store, server: &Path, options: &Options) -> Res
     Ok(())
 }
 
-/// The token that decrypts the cluster's keys in this store: the given one, or the one that it decrypts.
+/// Returns the server token that decrypts the cluster's keys in this store: either `given` itself, or the token that a pre-shared `given`
+/// decrypts.
 pub fn server_token_of(member: &StoppedMember, given: &Token) -> Result<JoinToken> {
     let token = match given {
         Token::Generated(token) => return Ok(token.clone()),

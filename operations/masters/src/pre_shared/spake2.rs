@@ -22,7 +22,7 @@ pub struct Spake2(NonNull<SPAKE2_CTX>);
 unsafe impl Send for Spake2 {}
 
 impl Spake2 {
-    /// Returns the message for the other side, which must use the same two names.
+    /// Starts a key exchange, and also returns the message for the other side, which must use the same `client` and `server` names.
     pub fn start(side: Side, client: &str, server: &str, password: &str) -> (Self, Message) {
         let (role, own, other) = match side {
             Side::Client => (ALICE, client, server),
@@ -51,7 +51,8 @@ impl Spake2 {
         (this, message)
     }
 
-    /// The key, which equals the other side's only if the passwords do. None if the message is no point of the curve.
+    /// Finishes the exchange and returns the key, which equals the other side's only if the passwords match. Returns `None` if the message
+    /// is not a point on the curve.
     pub fn finish(self, theirs: &Message) -> Option<[u8; 64]> {
         let (mut key, mut length) = ([0; 64], 0);
         // SAFETY: the context is valid, and each pointer comes with its length.

@@ -4,7 +4,7 @@ use super::*;
 
 type Fault = fn(&mut MemberHealth);
 
-/// So many voters, of which the first has the fault.
+/// Assesses a cluster of `voters` voting members, the first of which has `fault`.
 fn assess(voters: usize, fault: Fault) -> Redundancy {
     let member = |number| {
         let mut health = MemberHealth::default();
@@ -21,7 +21,7 @@ fn assess(voters: usize, fault: Fault) -> Redundancy {
 }
 
 #[test]
-fn every_fault_shows_and_lowers_the_failure_tolerance() {
+fn every_member_fault_is_reported_and_lowers_the_failure_tolerance() {
     let cases: [(usize, Fault, usize, &str); 12] = [
         (1, |_| {}, 0, ""),
         (2, |_| {}, 0, "redundancy"),
@@ -79,7 +79,7 @@ fn diverged_data_is_a_problem_until_it_is_deleted() {
 }
 
 #[test]
-fn healthy_voters_without_a_leader_are_no_redundancy() {
+fn healthy_voters_without_a_leader_do_not_count_as_redundant() {
     let view = Redundancy {
         lacks_leader: true,
         ..assess(3, |_| {})

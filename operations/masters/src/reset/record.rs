@@ -8,15 +8,15 @@ use serde::{Deserialize, Serialize};
 
 /// The record's key in the store.
 pub const KEY: &[u8] = b"/xebec/reset";
-/// 2026-01-01 in microseconds. A clock that shows less was never set.
+/// 2026-01-01 in microseconds since the Unix epoch. A clock that shows an earlier time was never set.
 const EARLIEST_CLOCK: i64 = 1_767_225_600_000_000;
-/// The least step where the clock cannot be used; etcd's documentation suggests it for a snapshot of a week ago.
+/// The minimum revision increase when the clock cannot be used. etcd's documentation suggests this value for a week-old snapshot.
 const LEAST_STEP: i64 = 1_000_000_000;
 
-/// The first revision of the new cluster, given the highest one that is known.
+/// Returns the first revision of the new cluster, given the highest `known` revision.
 ///
-/// Nobody knows what clients saw after a snapshot, nor how often it was restored before. But no store writes a million
-/// revisions in a second, so the time in microseconds is beyond them all. It stays below 2^53, which a float holds exactly.
+/// It is unknown which revisions clients saw after a snapshot, and how often the snapshot was restored before. But no store writes a
+/// million revisions in a second, so the time in microseconds exceeds them all. It stays below 2^53, which a float holds exactly.
 pub fn next_revision(known: i64, now: Timestamp) -> i64 {
     let now = now.as_microsecond();
     if now > known.max(EARLIEST_CLOCK) {
@@ -30,11 +30,11 @@ pub fn next_revision(known: i64, now: Timestamp) -> i64 {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Record {
-    /// The cluster id that it made: random, so no earlier record names it.
+    /// The id of the new cluster. It is random, so no earlier record names it.
     pub cluster: u64,
-    /// The cluster ids that it ended.
+    /// The ids of the clusters that the restore or reset replaced.
     pub replaces: BTreeSet<u64>,
-    /// Peer URLs of former members that have not seen it yet.
+    /// The peer URLs of the former members that have not been notified of the restore or reset yet.
     pub unaware: BTreeSet<String>,
 }
 
@@ -42,7 +42,7 @@ pub struct Record {
 pub struct Former {
     pub cluster: u64,
     pub members: Vec<Member>,
-    /// Of the restore or reset that made it.
+    /// The record of the restore or reset that created this cluster.
     pub record: Option<Record>,
 }
 
@@ -54,7 +54,8 @@ impl Former {
             .collect()
     }
 
-    /// Whether this master takes a member's place. Otherwise it runs a copy, as in a test of a backup, and ends nothing.
+    /// Returns whether this cluster had a member with the name or a peer URL of `own`. If not, this master runs a copy, as in a test of a
+    /// backup, and replaces no cluster.
     pub fn had(&self, own: &Member) -> bool {
         let at_own_url = |member: &Member| {
             member
@@ -96,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_revision_is_beyond_all_that_was_seen_whatever_the_clock() {
+    fn next_revision_exceeds_all_known_revisions_whatever_the_clock_shows() {
         let day = 86_400_000_000;
         let at = |micros| Timestamp::from_microsecond(micros).unwrap();
         let today = EARLIEST_CLOCK + 400 * day;
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn former_members_are_left_out_unless_this_is_a_copy() {
+    fn former_members_are_fenced_unless_the_new_cluster_is_a_copy() {
         let member = |name: &str, url: &str| Member {
             name: name.to_owned(),
             peer_urls: vec![url.to_owned()],

@@ -1,5 +1,5 @@
-//! The API under `/xebec/settings`: GET lists the settings, POST changes them, and POST at `promote` makes a copy the cluster itself.
-//! It is for administrators: no default role names the path.
+//! The API under `/xebec/settings`: GET lists the settings, POST changes them, and POST to `promote` makes a restored copy take the place
+//! of the original cluster. It is for administrators: no default role grants access to the path.
 
 use api_machinery::Status;
 use api_server::{Extension, ExtensionRequest};
@@ -17,7 +17,7 @@ use crate::member::{listens, socket_address};
 
 pub const PATH: &str = "/xebec/settings";
 
-/// The response to every request.
+/// The response to every request of the settings API.
 #[derive(Serialize, Deserialize)]
 pub struct Listing {
     pub settings: Vec<Setting>,

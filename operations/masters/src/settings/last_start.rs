@@ -1,5 +1,5 @@
-//! What this machine remembers of its last start. Only a difference from that shows that an operator has changed a flag: the store
-//! knows masters by name, and cannot tell a changed flag from a replaced or reverted machine.
+//! The record of this machine's last start. Only a difference from that record shows that an operator has changed a flag: the store knows
+//! masters by name, and cannot tell a changed flag from a replaced or reverted machine.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use cluster_settings::Values;
 use file_util::atomic_file;
 use serde::{Deserialize, Serialize};
 
-/// Below `DATA_DIR/server`.
+/// The file in `DATA_DIR/server` that records the last start.
 pub const FILE: &str = "last-start.json";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

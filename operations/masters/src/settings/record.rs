@@ -16,20 +16,21 @@ const ADDRESSES: [&str; 2] = ["api-vip", "load-balancer-pool"];
 const DISABLE: &str = "disable";
 const LOCAL_STORAGE: &str = "local-storage";
 
-/// A master of 0.3 knows the first two fields, and drops the others when its flags change.
+/// The cluster's settings as the store holds them. A master of version 0.3 knows only the first two fields, and drops the others when its
+/// flags change.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Record {
     pub settings: ClusterSettings,
-    /// By master: the changeable flags of its last start, if it had any.
+    /// The changeable flags of each master's last start, keyed by master. Masters without such flags are omitted.
     flags: BTreeMap<String, Values>,
-    /// It is no part of `settings`, because nodes need not know it.
+    /// Whether local storage is disabled. It is not part of `settings`, because nodes do not need it.
     #[serde(default)]
     pub disable_local_storage: bool,
-    /// By setting: who changed it last, and when.
+    /// Who last changed each setting and when, keyed by setting.
     #[serde(default)]
     origins: Values,
-    /// Set while this cluster is a copy of another.
+    /// The original cluster, while this cluster is a copy of it.
     #[serde(default)]
     pub original: Option<Original>,
 }
@@ -39,7 +40,7 @@ pub struct Record {
 #[serde(rename_all = "camelCase")]
 pub struct Original {
     pub peer_urls: Vec<String>,
-    /// The settings that the copy does without.
+    /// The original's address settings, which the copy does not use.
     pub addresses: Values,
     /// Whether the original's addresses have been removed from the copy's objects.
     pub is_detached: bool,
@@ -58,7 +59,7 @@ pub struct Start<'a> {
 #[serde(default, deny_unknown_fields)]
 pub struct Change {
     pub set: Values,
-    /// These return to their defaults.
+    /// The settings to reset to their defaults.
     pub unset: BTreeSet<String>,
 }
 
@@ -74,14 +75,14 @@ pub enum ChangeError {
     UnknownComponent(String),
 }
 
-/// One setting, as it is shown.
+/// One cluster setting, as it is shown to the operator.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Setting {
     pub name: String,
     pub value: String,
     pub origin: String,
-    /// By master: the value of a flag that is not in effect.
+    /// The values of this setting's flag that are not in effect, keyed by master.
     pub ignored_flags: Values,
 }
 
@@ -141,7 +142,7 @@ impl Record {
         Ok(())
     }
 
-    /// Applies the command of `user`.
+    /// Applies a change of settings that `user` has requested.
     pub fn change(
         &mut self,
         change: &Change,
@@ -183,7 +184,7 @@ impl Record {
         self.note_changes(&before, "kept through a restore", now);
     }
 
-    /// Gives up the addresses of the cluster whose members are at `peer_urls`.
+    /// Marks this cluster as a copy of the cluster whose members are at `peer_urls`, and stops using that cluster's addresses.
     pub fn become_copy(&mut self, mut peer_urls: Vec<String>, now: Timestamp) {
         let before = self.values();
         let mut addresses = Values::from(self.settings.clone());
@@ -202,7 +203,7 @@ impl Record {
         self.note_changes(&before, "restore as a copy", now);
     }
 
-    /// Makes a copy the cluster itself. It takes the original's addresses, unless it was given others.
+    /// Promotes a copy to take the place of the original cluster. It takes over the original's addresses, unless it was given others.
     pub fn promote(&mut self, user: &str, now: Timestamp) -> Result<(), ChangeError> {
         let Some(Original { mut addresses, .. }) = self.original.take() else {
             return Ok(());
@@ -219,7 +220,7 @@ impl Record {
         )
     }
 
-    /// Every setting. Only the flags of the present `masters` are shown.
+    /// Returns a description of every setting. Only the flags of the current `masters` are included.
     pub fn describe(&self, masters: &[String]) -> Vec<Setting> {
         let (all, not_default) = (self.values(), Values::from(self.settings.clone()));
         let changeable = ClusterSettings::changeable(&all);

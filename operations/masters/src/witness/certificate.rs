@@ -1,4 +1,5 @@
-//! The witness's key and certificate, replaced at every start and every week: a router's time of day cannot be relied on to say when.
+//! The witness's key and certificate. They are replaced at every start and every week, because a router's clock cannot be relied on to tell
+//! when they expire.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -12,11 +13,11 @@ use tokio::time::Instant;
 
 use super::JOIN_AGAIN;
 
-/// Below `DATA_DIR/witness`: certificate and key, and the CA of the store's members.
+/// The file in `DATA_DIR/witness` that holds the certificate, its key, and the store's peer CA.
 pub const FILE: &str = "peer.pem";
 pub const CA_FILE: &str = "peer-ca.crt";
 const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
-/// A request that got no response is made again after this.
+/// The delay after which an unanswered certificate request is repeated.
 const RETRY: Duration = Duration::from_secs(60);
 
 pub struct Certificate {
@@ -49,7 +50,7 @@ impl Certificate {
         })
     }
 
-    /// Saves the certificate that was `issued` if it is the awaited one. Returns the request that is open now.
+    /// Saves the certificate that `issued` returns if it matches the pending request. Returns the certificate request that is pending now.
     pub fn renew(&mut self, issued: impl FnOnce() -> Option<String>) -> Option<String> {
         match self.advance(issued) {
             Err(error) => self.check.fail(format_args!("{error:#}")),

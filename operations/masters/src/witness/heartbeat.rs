@@ -1,5 +1,5 @@
-//! The witness's health checks, and the key under a lease by which masters know them. It is renewed only while the witness
-//! keeps up with the leader.
+//! The witness's health checks, and the key under a lease through which it reports them to the masters. The lease is renewed only while the
+//! witness keeps up with the leader.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,13 +13,13 @@ use super::certificate::Certificate;
 use super::{CERTIFICATES, JOIN_AGAIN, REPORTS, Report, key, read};
 use crate::versions;
 
-/// Each heartbeat is two rounds of the leader, which is much of what an idle witness does.
+/// The interval between heartbeats. Each heartbeat costs two replication rounds of the leader, which is much of an idle witness's work.
 const PERIOD: Duration = Duration::from_secs(5);
 pub(super) const RETRY: Duration = Duration::from_secs(1);
 const TTL_SECONDS: i64 = 10;
 const QUORUM: &str = "quorum";
 
-/// Passes while the witness votes and has caught up.
+/// Registers the health check that passes while the witness votes and has caught up.
 pub fn quorum_check(health: &Health) -> Check {
     health.check(QUORUM, "wait, and see the log")
 }
@@ -47,7 +47,7 @@ impl Heartbeat {
         })
     }
 
-    /// Runs until it is dropped.
+    /// Sends heartbeats until the future is dropped.
     pub async fn run(&mut self, quorum: &Check) {
         let disk = self.health.check(
             "disk",
@@ -78,7 +78,7 @@ impl Heartbeat {
         }
     }
 
-    /// Lets the masters know at once that it is gone. If that fails, the lease expires.
+    /// Ends the heartbeat, so that the masters know at once that the witness is gone. If that fails, the lease expires.
     pub async fn end(self) {
         if let Some(lease) = self.lease {
             let _ = timeout(PERIOD, self.store.lease_revoke(lease)).await;

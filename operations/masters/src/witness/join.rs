@@ -20,9 +20,9 @@ use crate::member::{Timers, open_verifying, peer_url};
 
 /// The fix for a witness whose data is of no use any more.
 pub const JOIN_AGAIN: &str = "replace this witness: `xebec member remove` it if it is listed, delete DATA_DIR/witness, and join with a new token";
-/// Below `DATA_DIR/witness`; written last.
+/// The file in `DATA_DIR/witness` that records a completed join. It is written last.
 const FILE: &str = "joined.json";
-/// Nobody reads or watches here.
+/// The size of the witness's block cache. It is small, because no client reads or watches on a witness.
 const BLOCK_CACHE_BYTES: usize = 1 << 20;
 const WATCH_RING_BYTES: usize = 64 << 10;
 
@@ -39,20 +39,20 @@ pub struct Options {
 pub struct JoinRequest {
     pub name: String,
     pub address: SocketAddr,
-    /// PKCS#10 in PEM.
+    /// The witness's certificate signing request, as PKCS#10 in PEM.
     pub request: String,
 }
 
 #[derive(Serialize, Deserialize)]
 pub struct JoinResponse {
     pub certificate: String,
-    /// That of the store's members.
+    /// The certificate of the store's peer CA.
     pub ca: String,
     /// Name and peer URL of every member.
     pub members: Vec<(String, String)>,
 }
 
-/// As whom it has joined.
+/// The identity with which the witness has joined.
 #[derive(Serialize, Deserialize)]
 pub struct Joined {
     pub name: String,
@@ -124,7 +124,8 @@ impl Joined {
         serde_json::from_slice(&bytes).with_context(|| format!("{} is damaged", path.display()))
     }
 
-    /// The address is in its certificate, which only a member that masters reach can renew.
+    /// Rejects flags that differ from those that the witness joined with. Its address is in its certificate, which it can renew only while
+    /// the masters reach it.
     fn check_flags(&self, options: &Options) -> Result<()> {
         let Self { name, address, .. } = self;
         for (flag, is_same) in [

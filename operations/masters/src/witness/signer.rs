@@ -1,4 +1,4 @@
-//! A master answers the witness's certificate requests. Every master does, and either response serves.
+//! Signs the witness's certificate requests on a master. Every master does so, and the witness accepts any of the responses.
 
 use std::time::SystemTime;
 
@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::{CERTIFICATES, REPORTS, Report, key, report};
 use crate::socket_address;
 
-/// Runs until it is dropped.
+/// Answers the witness's certificate requests until the future is dropped.
 pub async fn keep_signing(store: Store, pki: Pki, health: Health) {
     let check = health.check("witness-signer", api_server::TASK_FIX);
     check

@@ -10,9 +10,10 @@ use file_util::atomic_file;
 
 pub const ETCD: &str = "etcd";
 pub const API_SERVER: &str = "kube-apiserver";
-/// If the folder has a file of this name, its API server collects garbage.
+/// The name of a marker file in the assets folder. If it exists, the folder's API server runs garbage collection.
 const GARBAGE_COLLECTION: &str = "garbage-collection";
-/// The last three remove finalizers that admission adds, and that would keep namespaces and owned objects.
+/// The controllers that run when garbage collection is enabled. The last three remove finalizers that admission adds, which would otherwise
+/// block the deletion of namespaces and owned objects.
 const COLLECTORS: &str = "garbage-collector-controller,namespace-controller,persistentvolumeclaim-protection-controller,\
                           persistentvolume-protection-controller,volumeattributesclass-protection-controller";
 
@@ -41,8 +42,8 @@ pub fn controllers(program: &Path) -> &'static str {
     }
 }
 
-/// Each program and choice has its own, so that suites can run side by side. So has each version, because `go test` reuses its
-/// results while the variable keeps its value.
+/// Returns the default assets folder. Each program and garbage collection setting has its own folder, so that suites can run side by side.
+/// Each version has its own too, because `go test` reuses cached results while the variable keeps its value.
 fn default_folder(program: &Path, collects_garbage: bool) -> Result<PathBuf> {
     let variable = |name| {
         std::env::var_os(name)

@@ -27,7 +27,7 @@ fn authority(urls: &str) -> Option<&str> {
     urls.strip_prefix("http://")?.split([',', '/']).next()
 }
 
-/// Serves until it is dropped.
+/// Serves the stand-in for etcd at `urls` until the future is dropped.
 pub async fn serve(urls: &str, data_dir: &Path) -> Result<()> {
     let address = authority(urls)
         .with_context(|| format!("--listen-client-urls must be http://HOST:PORT: {ONLY_HEALTH}"))?;
@@ -63,14 +63,14 @@ async fn respond(mut stream: TcpStream, health: String) -> std::io::Result<()> {
     stream.write_all(response.as_bytes()).await
 }
 
-/// The data directory of such an etcd, locked for one API server.
+/// The data directory of the stand-in for etcd, locked for one API server.
 pub struct DataDir {
     file: PathBuf,
     _lock: File,
 }
 
 impl DataDir {
-    /// None if the URLs are those of a real etcd.
+    /// Finds and locks the data directory of the stand-in for etcd at `urls`. Returns `None` if the URLs are those of a real etcd.
     pub async fn of(urls: &str) -> Result<Option<Self>> {
         let Some(address) = authority(urls) else {
             return Ok(None);

@@ -1,19 +1,19 @@
-//! The cgroups that the node sees as its roots. They have the name of its temporary directory.
+//! The cgroups that the node sees as its root cgroups. They are named after the node's temporary directory.
 
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 pub(super) const ROOT: &str = "/sys/fs/cgroup";
-/// Options in `/proc/mounts` that are flags of the mount, and none of the file system.
+/// The options in `/proc/mounts` that are mount flags rather than options of the file system.
 const MOUNT_FLAGS: [&str; 8] = [
     "rw", "ro", "nosuid", "nodev", "noexec", "relatime", "noatime", "seclabel",
 ];
 
-/// A mounted hierarchy.
+/// A mounted cgroup hierarchy.
 pub(super) struct Hierarchy {
     pub path: PathBuf,
-    /// `cgroup` or `cgroup2`.
+    /// The file system type: `cgroup` or `cgroup2`.
     pub kind: String,
     pub options: String,
 }

@@ -18,8 +18,9 @@ use super::{ADDRESS, DATA, NAME, cgroups, mounts};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Reads a join token from standard input, and runs the agent until it ends or the input does. This process must have one thread.
-/// It prints a line when the images are imported. `problems` asks the agent with a data directory for its failed checks.
+/// Runs as the node's init process: reads a join token from standard input, and runs the agent until it exits or the input is closed. This
+/// process must be single-threaded. It prints a line when the images are imported. `problems` returns the failed checks of the agent with
+/// the given data directory.
 pub fn init(
     directory: &Path,
     agent_flags: &[OsString],

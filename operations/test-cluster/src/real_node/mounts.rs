@@ -12,11 +12,11 @@ use super::network;
 
 /// The entries of `/var/lib` that belong to a node that the machine itself may run.
 const NODE_STATE: [&str; 4] = ["cni", "containerd", "kubelet", "xebec"];
-/// The configuration of such a node.
+/// The configuration directories of a node that the machine itself may run.
 const NODE_CONFIGURATION: [&str; 2] = ["/etc/cni", "/etc/xebec"];
 const MACHINE_LIB: &str = "/run/machine-lib";
 
-/// This process must have mount, PID and cgroup namespaces of its own.
+/// Sets up the node's private view of the file system. This process must have its own mount, PID and cgroup namespaces.
 pub(super) fn isolate(directory: &Path, hierarchies: &[Hierarchy]) -> Result<()> {
     change("/", MsFlags::MS_REC | MsFlags::MS_PRIVATE)?;
     new("proc", "/proc", "")?;
@@ -51,7 +51,7 @@ pub(super) fn isolate(directory: &Path, hierarchies: &[Hierarchy]) -> Result<()>
     change("/", MsFlags::MS_REC | MsFlags::MS_SHARED)
 }
 
-/// A new sysfs shows the node's network devices, and new cgroup mounts have its cgroups as their roots.
+/// Mounts a new sysfs, which shows the node's network devices, and new cgroup file systems, whose roots are the node's cgroups.
 fn mount_sys(hierarchies: &[Hierarchy]) -> Result<()> {
     let root = Path::new(cgroups::ROOT);
     let entries = fs::read_dir(root)?.flatten();
@@ -85,7 +85,8 @@ fn replace_resolv_conf(path: &Path) -> Result<()> {
     bind(own, path)
 }
 
-/// The other entries of `/var/lib` stay visible, since the workspace of a CI job may be among them.
+/// Hides the machine's node state in `/var/lib`. The other entries of `/var/lib` stay visible, because the workspace of a CI job may be
+/// among them.
 fn mount_var(directory: &Path) -> Result<()> {
     let (lib, log) = (directory.join("lib"), directory.join("log"));
     [lib.as_path(), log.as_path(), Path::new(MACHINE_LIB)]

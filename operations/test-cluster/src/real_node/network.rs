@@ -14,18 +14,18 @@ use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
 pub const SLIRP: &str = "slirp4netns";
-/// RFC 2544 reserves this range for tests. slirp4netns decides on the last byte of the three addresses.
+/// The node's subnet, from the range that RFC 2544 reserves for tests. slirp4netns determines the last byte of the three addresses in it.
 const RANGE: &str = "198.19.254.0/24";
-/// The address of the node, and inside its namespace that of the API.
+/// The address of the node, which inside its network namespace is also the address of the API.
 pub const ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 19, 254, 100);
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(198, 19, 254, 2);
 const RESOLVER: Ipv4Addr = Ipv4Addr::new(198, 19, 254, 3);
 const DEVICE: &str = "eth0";
-/// The other end of an offline node's device.
+/// The name of the peer end of an offline node's network device.
 const PEER: &str = "nowhere";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Starts the command in a new network namespace, and listens at the port in there.
+/// Starts the command in a new network namespace, and listens on `port` inside that namespace.
 pub(super) fn spawn_in_namespace(
     command: &mut Command,
     port: u16,
@@ -49,7 +49,7 @@ pub(super) fn spawn_in_namespace(
         .map_err(|_| anyhow!("cannot create the node's network"))?
 }
 
-/// The addresses of Services need a default route, even one that leads nowhere.
+/// Adds an unconnected network device for an offline node. Service addresses need a default route, even one that leads nowhere.
 async fn add_unconnected_device() -> Result<()> {
     let (connection, netlink, _) = rtnetlink::new_connection()?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
@@ -94,7 +94,7 @@ pub(super) fn resolver() -> Ipv4Addr {
     }
 }
 
-/// Connects the namespace of a process. slirp4netns ends when its input is closed.
+/// Starts slirp4netns to connect the network namespace of the process `pid`. slirp4netns exits when its standard input is closed.
 pub(super) async fn connect(program: &Path, pid: u32) -> Result<Child> {
     let mut command = Command::new(program);
     command.args([

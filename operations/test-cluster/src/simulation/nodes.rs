@@ -14,9 +14,9 @@ use serde_json::{Value, json};
 use super::{LABEL, condition, now, set_condition, typed};
 use crate::reconcile::reconcile;
 
-/// As the kubelet's.
+/// The interval at which a Node's Lease is renewed, the same as the kubelet's.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
-/// RFC 2544 reserves this range for tests.
+/// The first address for simulated Nodes, from the range that RFC 2544 reserves for tests.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
 const CAPACITY: [(&str, &str); 4] = [
     ("cpu", "32"),
@@ -53,7 +53,7 @@ pub(super) async fn run(client: &Client, informers: &Informers) {
     reconcile(informers.get::<Node>(), queue.clone(), sync).await;
 }
 
-/// The Node is Ready. Everything else that a test has written into the status stays.
+/// Returns the status of a simulated Node, which is Ready. Everything else that a test has written into the status is kept.
 fn status(node: &Value, new_address: impl FnOnce() -> Ipv4Addr) -> Value {
     let (mut status, now) = (node["status"].clone(), now());
     for (resource, amount) in CAPACITY {

@@ -1,6 +1,6 @@
-//! The next status of a simulated pod. Pure.
+//! Computes the next status of a simulated pod. Pure.
 //!
-//! Containers' statuses are written when the phase or the spec changes. In between, what a test writes there stays.
+//! Container statuses are written when the phase or the spec changes. In between, whatever a test writes to them is kept.
 
 use std::net::IpAddr;
 
@@ -112,7 +112,8 @@ fn end(pod: &Value, status: &mut Value, exit_code: i32, now: &str) {
     set_containers(pod, status, Some(exit_code), now);
 }
 
-/// Init containers have completed. The others, and sidecars, run or have ended with `exit_code`.
+/// Sets the container statuses of a pod. Init containers are completed; regular containers and sidecars are running, or terminated with
+/// `exit_code`.
 fn set_containers(pod: &Value, status: &mut Value, exit_code: Option<i32>, now: &str) {
     let started = pod["status"]["startTime"].as_str().unwrap_or(now);
     let state = |exit_code: Option<i32>, finished: &str| match exit_code {

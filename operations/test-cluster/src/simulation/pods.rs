@@ -66,7 +66,8 @@ fn simulated_address(node: &Node) -> Option<IpAddr> {
         .find_map(|address| address.address.parse().ok())
 }
 
-/// One address of each range, or none if all are taken. They are used in turn, since the informer lacks the latest ones.
+/// Returns one free address from each range, or none if all are taken. Addresses are allocated round-robin, because the informer may not
+/// show the latest allocations yet.
 fn free_addresses(pods: &Informer<Pod>, ranges: &[IpNet], cursor: &AtomicU32) -> Vec<IpAddr> {
     let bits = ranges
         .iter()

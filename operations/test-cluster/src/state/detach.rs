@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::{real_node, simulation};
 
-/// The objects that name the former API server. The new one makes them again.
+/// The keys of the objects that refer to the former API server. The new API server creates them again.
 const OF_THE_API_SERVER: [&str; 3] = [
     "/registry/services/endpoints/default/kubernetes",
     "/registry/configmaps/kube-public/cluster-info",
@@ -15,8 +15,8 @@ const OF_THE_API_SERVER: [&str; 3] = [
 ];
 const NODES: &str = "/registry/minions/";
 
-/// Removes admission webhooks and aggregated APIs, and says which. Their servers do not run in the test cluster, so they would
-/// block writes and the deletion of namespaces.
+/// Removes admission webhooks and aggregated APIs, and returns a note that lists them. Their servers do not run in the test cluster, so
+/// they would block writes and the deletion of namespaces.
 pub(super) fn remove_extensions(objects: &mut Vec<Entry>) -> Option<String> {
     let mut names = Vec::new();
     for prefix in super::WEBHOOKS
@@ -48,7 +48,8 @@ pub(super) fn remove_extensions(objects: &mut Vec<Entry>) -> Option<String> {
     })
 }
 
-/// Hands the Nodes to the simulation, or removes them in favour of the real node.
+/// Detaches the objects from the original cluster's machines. The Nodes become simulated, or are removed if the test cluster has a real
+/// node.
 pub(super) fn from_machines(objects: &mut Vec<Entry>, has_real_node: bool) {
     objects.retain(|entry| OF_THE_API_SERVER.iter().all(|key| entry.key != *key));
     edit(objects, "/registry/endpointslices/default/", |slice| {
@@ -72,7 +73,7 @@ pub(super) fn from_machines(objects: &mut Vec<Entry>, has_real_node: bool) {
     });
 }
 
-/// The real node is a new machine, on which no container runs yet.
+/// Adapts the objects to the real node, which is a new machine on which no container runs yet.
 fn for_real_node(objects: &mut Vec<Entry>) {
     unbind_local_volumes(objects);
     for prefix in [
@@ -91,7 +92,7 @@ fn for_real_node(objects: &mut Vec<Entry>) {
     });
 }
 
-/// Their data went with the former node. Their claims get new, empty volumes.
+/// Unbinds the local volumes, whose data was on the former node. Their claims get new, empty volumes.
 fn unbind_local_volumes(objects: &mut Vec<Entry>) {
     let mut lost = Vec::new();
     edit(objects, "/registry/persistentvolumes/", |volume| {

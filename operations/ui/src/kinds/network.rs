@@ -50,7 +50,7 @@ pub fn service(row: Row, service: &Value) -> Row {
         )
 }
 
-/// By the name of each port, its `targetPort` if that is a name. Only such a port can be missing from a pod.
+/// Maps the name of each Service port to its `targetPort`, if that is a name. Only a named target port can be missing from a pod.
 fn named_target_ports(spec: &Value) -> Value {
     let ports = spec.list(&["ports"]).iter();
     ports
@@ -58,7 +58,7 @@ fn named_target_ports(spec: &Value) -> Value {
         .collect()
 }
 
-/// The status and the reason, if the load balancer does not serve all of the Service.
+/// Returns the status and the reason if the load balancer serves the Service only partly or not at all.
 fn balancer_problem(service: &Value) -> Option<(&'static str, String)> {
     let Some(first) = service.list(&["status", "loadBalancer", "ingress"]).first() else {
         let why = condition(service, "xebec.io/LoadBalancer", "False");
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_load_balancer_says_what_it_does_not_serve() {
+    fn load_balancer_row_reports_what_is_not_served() {
         let pooled =
             json!({"type": "xebec.io/LoadBalancer", "status": "True", "reason": "PoolAddress"});
         let pending = json!({"type": "xebec.io/LoadBalancer", "status": "False", "message": "the pool is empty"});

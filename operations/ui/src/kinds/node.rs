@@ -47,7 +47,7 @@ pub fn usage(row: Row, metrics: &Value) -> Row {
         .with("memoryUsed", quantity(&metrics["usage"]["memory"]))
 }
 
-/// Lines of the form `check: cause. Fix: …`.
+/// Returns the node's problems as lines of the form `check: cause. Fix: …`.
 pub fn problems(node: &Value) -> Vec<String> {
     let with_fix = |kind: &str, message: &str, fix: &str| match message.contains("Fix: ") {
         // An agent's checks, which name themselves.

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::{condition, quantity};
 use crate::row::{Level, Row};
 
-/// Those of `kubectl get pods`: name, ready, status, and more.
+/// The columns of `kubectl get pods`: name, ready, status, and more.
 static COLUMNS: LazyLock<&ColumnSet> = LazyLock::new(|| {
     columns_of(
         KindTable::builtin()
@@ -59,7 +59,7 @@ pub fn describe(row: Row, pod: &Value) -> Row {
         .with("phase", pod.text(&["status", "phase"]))
 }
 
-/// For each container that has some, a text such as `web: cpu 100m, memory 64Mi`.
+/// Returns, for each container that sets the resources `field`, a text such as `web: cpu 100m, memory 64Mi`.
 fn resources(pod: &Value, field: &str) -> Value {
     let texts = pod
         .list(&["spec", "containers"])
@@ -78,7 +78,7 @@ fn resources(pod: &Value, field: &str) -> Value {
     texts.collect()
 }
 
-/// The cores and bytes of a PodMetrics object.
+/// Returns the CPU usage in cores and the memory usage in bytes of a PodMetrics object.
 pub fn usage(metrics: &Value) -> Value {
     let sum = |name: &str| -> f64 {
         metrics
@@ -96,7 +96,7 @@ fn statuses(pod: &Value) -> impl Iterator<Item = &Value> {
         .flat_map(|list| pod.list(&["status", list]))
 }
 
-/// An error has its cause. For a warning, an Event may know better.
+/// Returns the pod's severity level and its cause. The cause of an error is definite, but for a warning an Event may give a better one.
 fn diagnose(pod: &Value) -> (Level, String) {
     let (phase, message) = (
         pod.text(&["status", "phase"]),
@@ -155,7 +155,7 @@ fn failure(container: &Value) -> Option<String> {
     Some(format!("container {name} {what}"))
 }
 
-/// The cause, without the layers before it that each repeat the image's name.
+/// Returns the root cause of an image pull error, without the wrapping messages that each repeat the image's name.
 fn pull_error(mut message: &str) -> &str {
     const LAYERS: [&str; 8] = [
         "Back-off",
@@ -175,7 +175,7 @@ fn pull_error(mut message: &str) -> &str {
     message
 }
 
-/// Without the termination message, which is the program's own output.
+/// Describes a terminated container, without its termination message, which is the program's own output.
 fn ended(terminated: &Value) -> String {
     match (
         terminated.text(&["reason"]),

@@ -1,4 +1,4 @@
-//! The rows of the kinds that make pods.
+//! The rows of the workload kinds, which create pods.
 
 use api_machinery::ObjectExt;
 use serde_json::Value;
@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::condition;
 use crate::row::{Level, Row};
 
-/// A Deployment, StatefulSet or DaemonSet.
+/// Fills in the row of a Deployment, StatefulSet or DaemonSet.
 pub fn replicated(row: Row, object: &Value) -> Row {
     let count = |field: &str| object.number(&["status", field]).unwrap_or(0);
     let (ready, desired) = match object.number(&["spec", "replicas"]) {

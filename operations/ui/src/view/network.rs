@@ -30,7 +30,7 @@ impl<'a> Endpoints<'a> {
         }
     }
 
-    /// Nothing is concluded from the absence of what could not be read.
+    /// Returns whether the objects of `kind` could be read. If not, nothing is concluded from their absence.
     fn was_read(&self, kind: &str) -> bool {
         !self.rows.contains_key(&*key("Notice", "", kind))
     }

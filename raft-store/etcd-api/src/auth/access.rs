@@ -1,4 +1,4 @@
-//! What a caller may do, and how a request is run on that decision.
+//! Authorization: decides what a caller may do, and runs the request under that decision.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/apply/apply_auth.go`.
 
@@ -19,7 +19,7 @@ use super::permissions::{Operation, Permissions};
 use super::state::{AuthState, ROOT, User, require};
 use crate::front::Front;
 
-/// How often a request is tried while users and roles change under it.
+/// The maximum number of attempts for a request while users and roles change concurrently.
 pub(super) const ATTEMPTS_LIMIT: usize = 16;
 
 type Decision = Result<(), AuthError>;
@@ -28,15 +28,15 @@ type Decision = Result<(), AuthError>;
 pub(super) struct Snapshot {
     pub rows: Arc<AuthRows>,
     pub state: AuthState,
-    /// By user; merged at first use.
+    /// The permissions of each user, merged from the user's roles at first use.
     permissions: HashMap<String, OnceLock<Permissions>>,
 }
 
-/// What the calls of one member share.
+/// The authentication state that all calls to one member share.
 #[derive(Default)]
 pub(crate) struct AuthCache {
     newest: ArcSwapOption<Snapshot>,
-    /// Its changes take turns, rather than fence each other.
+    /// Serializes this member's changes of users and roles, so that they do not fence each other.
     pub(super) changing: tokio::sync::Mutex<()>,
 }
 
@@ -45,9 +45,9 @@ pub(crate) struct Access<'a> {
     store: &'a Store,
     snapshot: &'a Snapshot,
     name: &'a str,
-    /// A certificate may name a user who does not exist.
+    /// The caller's user, or `None` if a certificate names a user who does not exist.
     user: Option<&'a User>,
-    /// Its JWT is older than the last change, and opens no keys.
+    /// Whether the caller's JWT is older than the last change of users and roles, in which case it grants access to no keys.
     is_outdated: bool,
 }
 
@@ -85,7 +85,7 @@ impl Access<'_> {
             .try_for_each(|key| self.range(operation, &KeyRange::single(key.clone())))
     }
 
-    /// A lease belongs to whoever has all its keys.
+    /// Authorizes an operation on a lease, which requires the permission for all keys attached to the lease.
     pub fn lease(&self, operation: Operation, id: i64) -> Decision {
         if id == 0 || self.root().is_ok() {
             Ok(())
@@ -107,7 +107,7 @@ impl Access<'_> {
         self.write(&request.range, request.prev_kv)
     }
 
-    /// Both branches count, whichever is taken.
+    /// Authorizes a transaction. Both branches are checked, regardless of which is taken.
     pub fn txn(&self, request: &TxnRequest) -> Decision {
         for compare in &request.compare {
             self.range(Operation::Read, &compare.range)?;
@@ -130,7 +130,8 @@ impl Access<'_> {
 }
 
 impl Front {
-    /// Runs a request if `check` lets the caller, with a store that fences it; again if users or roles have changed meanwhile.
+    /// Runs a request if `check` authorizes the caller. The store that `run` receives fences the request, and the request is retried if
+    /// users or roles have changed meanwhile.
     pub(crate) async fn authorized<R: Clone, T, F>(
         &self,
         mut request: R,
@@ -155,8 +156,8 @@ impl Front {
         Err(AuthError::OldRevision)
     }
 
-    /// Returns the rows by which `check` lets the caller. Before it rejects, a member catches up: the token or the permission may
-    /// have just been given at another.
+    /// Returns the auth rows under which `check` authorizes the caller. The member catches up before it rejects a caller, because the token
+    /// or the permission may just have been granted on another member.
     pub(crate) async fn authorize(
         &self,
         check: impl Fn(&Access<'_>) -> Decision,

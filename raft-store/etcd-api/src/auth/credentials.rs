@@ -1,4 +1,4 @@
-//! What a call brings to say who makes it, and the tokens that are issued for that.
+//! The credentials that identify the caller of a request, and the tokens that are issued as credentials.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/auth/simple_token.go`.
 
@@ -15,7 +15,7 @@ use super::error::AuthError;
 
 const SIMPLE_TOKEN_LENGTH: usize = 32;
 
-/// Of a client's certificate that the handshake has verified.
+/// The common name of a client certificate that the TLS handshake has verified.
 #[derive(Clone)]
 pub(crate) struct CommonName(pub(super) Arc<str>);
 
@@ -41,12 +41,12 @@ pub(crate) enum Credentials {
 }
 
 impl Credentials {
-    /// A token goes before a certificate.
+    /// Returns the credentials of a gRPC call. A token takes precedence over a certificate.
     pub fn of_grpc(headers: &HeaderMap, certificate: Option<CommonName>) -> Option<Self> {
         Self::token(headers, "token").or(certificate.map(Self::Certificate))
     }
 
-    /// As in etcd, certificates name no user here.
+    /// Returns the credentials of a request to the JSON gateway. As in etcd, certificates do not identify a user there.
     pub fn of_gateway(headers: &HeaderMap) -> Option<Self> {
         Self::token(headers, "grpc-metadata-token")
     }
@@ -59,7 +59,7 @@ impl Credentials {
     }
 }
 
-/// To whom a token was issued, and at which revision of the users and roles.
+/// The claims of a token: the user it was issued to, and the revision of the users and roles at that time.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub(super) struct Claims {
     pub username: String,

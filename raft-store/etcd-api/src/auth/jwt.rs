@@ -12,7 +12,7 @@ use super::credentials::Claims;
 /// The keys and the lifetime of tokens.
 pub struct Jwt {
     header: Header,
-    /// Without it the member only verifies.
+    /// The signing key. Without it, the member only verifies tokens.
     private: Option<EncodingKey>,
     public: DecodingKey,
     validation: Validation,
@@ -41,10 +41,11 @@ pub enum JwtError {
 }
 
 impl Jwt {
-    /// From the contents of the key files; empty for none.
+    /// Creates the token provider from the contents of the key files. An empty slice means that the key is not given.
     ///
     /// # Errors
-    /// The method is unknown, or the keys do not fit it or each other.
+    ///
+    /// The method is unknown, or the keys do not match the method or each other.
     pub fn new(
         method: &str,
         private: &[u8],
@@ -146,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn only_unexpired_tokens_of_the_right_key_and_method_count() {
+    fn only_unexpired_tokens_with_the_right_key_and_method_are_accepted() {
         let [own, other] = [(); 2].map(|()| rcgen::KeyPair::generate().unwrap());
         let (private, public) = (own.serialize_pem(), own.public_key_pem());
         let claims = Claims {

@@ -19,7 +19,7 @@ enum Bound {
     Infinity,
 }
 
-/// For each [`Operation`]: half-open intervals in order, with gaps between them.
+/// The key ranges that a user may access, for each [`Operation`]: sorted half-open intervals with gaps between them.
 #[derive(Debug)]
 pub(super) struct Permissions([Vec<(Bound, Bound)>; 2]);
 
@@ -54,7 +54,7 @@ impl Permissions {
     }
 }
 
-/// Whether it covers any key.
+/// Returns whether the permission covers at least one key.
 pub(super) fn is_valid(permission: &Permission) -> bool {
     let range = KeyRange::from_etcd(permission.key.clone(), permission.range_end.clone());
     !range.key.is_empty() && range.contains(&range.key)

@@ -18,10 +18,10 @@ use super::error::AuthError;
 use super::state::{AuthState, Changed, ROOT, require};
 use crate::front::Front;
 
-/// bcrypt ignores what follows.
+/// The maximum length of a password in bytes. bcrypt ignores any further bytes.
 const PASSWORD_BYTES_LIMIT: usize = 72;
 
-/// Anybody can have a password checked: that gets half of the processors.
+/// Limits concurrent password hashing to half of the processors, because any client can have a password checked.
 static HASHING: LazyLock<Semaphore> = LazyLock::new(|| {
     Semaphore::new(std::thread::available_parallelism().map_or(1, |n| n.get().div_ceil(2)))
 });
@@ -37,7 +37,7 @@ async fn hashing<T: Send + 'static>(
 }
 
 impl Front {
-    /// The newest users and roles, if `check` lets the caller see them.
+    /// Returns the latest users and roles, if `check` authorizes the caller to see them.
     async fn read_auth(
         &self,
         check: impl Fn(&Access<'_>) -> Result<(), AuthError>,
@@ -102,7 +102,8 @@ impl Front {
         Ok(hash.map_err(|_| AuthError::InvalidManagement)?.into_bytes())
     }
 
-    /// A token is of the revision at which its password was checked: a change of that password meanwhile voids it.
+    /// Checks a password and issues a token. The token carries the revision at which the password was checked, so a concurrent change of
+    /// the password invalidates it.
     async fn log_in(&self, username: String, password: String) -> Result<String, AuthError> {
         self.store.read_index().await?;
         let newest = self.decoded(self.store.auth_rows());

@@ -24,15 +24,15 @@ const ROLES: &str = "role/";
 pub(super) struct User {
     #[prost(string, tag = "1")]
     name: String,
-    /// Its bcrypt hash.
+    /// The bcrypt hash of the user's password.
     #[prost(bytes = "vec", tag = "2")]
     pub password: Vec<u8>,
-    /// In order.
+    /// The names of the user's roles, sorted.
     #[prost(string, repeated, tag = "3")]
     pub roles: Vec<String>,
     #[prost(message, optional, tag = "4")]
     options: Option<UserAddOptions>,
-    /// Tokens of earlier revisions are void. etcd has no such field.
+    /// The revision before which the user's tokens are invalid. etcd has no such field.
     #[prost(uint64, tag = "100")]
     pub tokens_since: u64,
 }
@@ -41,7 +41,7 @@ pub(super) struct User {
 pub(super) struct Role {
     #[prost(string, tag = "1")]
     name: String,
-    /// In the order of their keys.
+    /// The role's permissions, sorted by key.
     #[prost(message, repeated, tag = "2")]
     pub permissions: Vec<Permission>,
 }
@@ -56,11 +56,11 @@ impl User {
     }
 }
 
-/// A change that fails may leave it half done: make each on a copy.
+/// The users and roles of a store. A failed change may leave the state half modified, so apply each change to a copy.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct AuthState {
     pub enabled: bool,
-    /// What clients see. Unlike the version of the rows it does not count `auth enable`.
+    /// The auth revision that clients see. Unlike the version of the rows, it does not count `auth enable`.
     pub revision: u64,
     pub users: BTreeMap<String, User>,
     pub roles: BTreeMap<String, Role>,
@@ -105,7 +105,7 @@ impl AuthState {
         Ok(())
     }
 
-    /// Without a hash, the user has no password.
+    /// Adds a user. Without a `hash`, the user has no password.
     pub fn add_user(&mut self, name: &str, hash: Option<&[u8]>) -> Changed {
         require(!name.is_empty(), AuthError::UserEmpty)?;
         require(!self.users.contains_key(name), AuthError::UserExists)?;
@@ -173,7 +173,7 @@ impl AuthState {
         self.commit()
     }
 
-    /// It replaces what the role has for the same range.
+    /// Grants a permission to a role, replacing the role's existing permission for the same range.
     pub fn grant_permission(&mut self, role: &str, new: Option<&Permission>) -> Changed {
         let new = new.ok_or(AuthError::PermissionNotGiven)?;
         require(permissions::is_valid(new), AuthError::InvalidManagement)?;
@@ -221,7 +221,7 @@ pub(super) fn require(holds: bool, otherwise: AuthError) -> Result<(), AuthError
     holds.then_some(()).ok_or(otherwise)
 }
 
-/// A row that cannot be read grants nothing.
+/// Decodes all auth rows under `prefix`, keyed by name. A row that cannot be decoded grants nothing.
 fn decode_all<M: Message + Default>(stored: &AuthRows, prefix: &str) -> BTreeMap<String, M> {
     let decoded = stored.rows.iter().filter_map(|(key, value)| {
         let name = std::str::from_utf8(key).ok()?.strip_prefix(prefix)?;

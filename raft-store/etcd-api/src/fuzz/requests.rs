@@ -1,4 +1,4 @@
-//! The request of every method, as protobuf and in its JSON form. One row per method.
+//! Fuzz targets for the request of every method, as protobuf and in its JSON form. There is one target per method.
 
 use prost::Message;
 use raft_store::fuzz::Target;
@@ -95,7 +95,7 @@ fn protobuf<M: Message + Default + PartialEq + std::fmt::Debug>(data: &[u8]) -> 
     true
 }
 
-/// Whether all JSON texts were taken.
+/// Fuzzes the JSON form of `M`, and returns whether all JSON texts in `data` were accepted.
 fn json<M>(data: &[u8]) -> bool
 where
     M: Message + Default + PartialEq + std::fmt::Debug + Serialize + DeserializeOwned,
@@ -117,7 +117,7 @@ fn of_json<M: Message + DeserializeOwned>(text: &str) -> Vec<Vec<u8>> {
     vec![message.encode_to_vec()]
 }
 
-/// One text, and two of them with a null between.
+/// Returns two sample bodies: `text` alone, and `text` followed by a copy of it with a null field.
 fn texts(text: &str) -> Vec<Vec<u8>> {
     let one = text.as_bytes().to_vec();
     let nulls = text

@@ -1,4 +1,4 @@
-//! What transactions read: those that only do that, and how much a response would be before anything is written.
+//! The reads of transactions: executing read-only transactions, and measuring the size of a response before anything is written.
 
 use super::Path;
 use crate::mvcc::engine::Read;
@@ -17,11 +17,12 @@ pub fn read_only(
     run_read_only(view, horizon, request, &path, &mut left)
 }
 
-/// Bytes of the response that a transaction would have on this state. Most read no more than a few keys, and are
-/// not looked at.
+/// Returns the size in bytes of the response that a transaction would have on this state. Most transactions read only a few keys, and are
+/// not measured.
 ///
 /// # Errors
-/// It is refused with `AnswerTooLarge` before it is proposed: nothing was changed.
+///
+/// `AnswerTooLarge` rejects the transaction before it is proposed, so nothing was changed.
 pub fn measure(
     view: &dyn Read,
     horizon: RevisionBounds,
@@ -40,7 +41,7 @@ pub fn measure(
     Ok(left.kept())
 }
 
-/// Whether it names no more than a few single keys.
+/// Returns whether the transaction reads no more than a few single keys.
 fn reads_little(request: &TxnRequest) -> bool {
     let single = |range: &KeyRange| range.end == RangeEnd::Single;
     let mut compares = request.compare.iter();

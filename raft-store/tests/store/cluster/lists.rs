@@ -1,4 +1,4 @@
-//! Who is notified of a change of members, and when.
+//! Tests of when a membership change becomes visible in member lists.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use raft_store::*;
 use crate::harness::*;
 
 const ROUNDS: usize = 60;
-/// Long enough for the others to make a change.
+/// The duration of an outage, which is long enough for the other members to make a membership change.
 const OUTAGE: Duration = Duration::from_millis(200);
 
 /// The URLs of each learner.
@@ -16,7 +16,8 @@ fn learners(members: &[Member]) -> Vec<&[String]> {
     learners.map(|member| &*member.peer_urls).collect()
 }
 
-/// The response to a change, the own list of the member that gave it, and every linearizable list show the change.
+/// Asserts that a membership change shows in the response to it, in the local list of the member that responded, and in every linearizable
+/// list.
 async fn check_shown(cluster: &Cluster, asked: usize, response: &[Member], expected: &[&[String]]) {
     assert_eq!(learners(response), expected, "the answer");
     let own = cluster.member(asked).members(false).await.unwrap();
@@ -28,7 +29,7 @@ async fn check_shown(cluster: &Cluster, asked: usize, response: &[Member], expec
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn an_acknowledged_change_is_listed() {
+async fn acknowledged_membership_change_shows_in_member_lists() {
     for size in [1, 3] {
         let cluster = Cluster::found(size).await;
         let (first, second) = ([free_url()], [free_url()]);
@@ -47,7 +48,7 @@ async fn an_acknowledged_change_is_listed() {
     }
 }
 
-/// Breaks the link of the asked follower when the leader next writes to it, which it does to make the change.
+/// Runs `call`, and breaks the link of the follower `asked` when the leader next writes to it, which it does to make the change.
 async fn with_lost_response<T>(
     cluster: &Cluster,
     asked: usize,
@@ -66,7 +67,7 @@ async fn with_lost_response<T>(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_whose_response_was_lost_is_not_refused() {
+async fn membership_change_whose_response_was_lost_is_not_rejected() {
     let mut cluster = Cluster::found(3).await;
     let leader = cluster.leader(None).await;
     let asked = (leader + 1) % 3;

@@ -1,4 +1,4 @@
-//! Members that are lost in numbers, replaced, or so far behind that they take over the whole state.
+//! Tests of members that are lost in large numbers, replaced, or so far behind that they need a snapshot.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use raft_store::*;
 use crate::harness::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn seven_members_outlive_three() {
+async fn cluster_of_seven_survives_the_loss_of_three_members() {
     let mut cluster = Cluster::found(7).await;
     for at in 0..7 {
         put(cluster.member(at), "before", &at.to_string()).await;
@@ -34,7 +34,7 @@ async fn seven_members_outlive_three() {
     cluster.close().await;
 }
 
-/// Its disk is lost: another one takes its place, and counts for the majority.
+/// A member's disk is lost. A new member takes its place, and counts towards the majority.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_member_is_replaced_by_a_new_one() {
     let mut cluster = Cluster::found(3).await;
@@ -75,8 +75,8 @@ async fn a_lost_member_is_replaced_by_a_new_one() {
 const WRITES: usize = 120;
 const VALUE_BYTES: usize = 64 * 1024;
 
-/// The link breaks in the middle of the state: what has arrived is not sent again, and a watch through the member that
-/// installs it gets every event once.
+/// The link breaks in the middle of a snapshot. What has arrived is not sent again, and a watch on the member that installs the snapshot
+/// gets every event once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broken_transfer_of_the_state_goes_on_where_it_broke() {
     let shorten = |config: &mut Config| config.log_segment_bytes = 128 * 1024;

@@ -4,11 +4,11 @@ use raft_store::Error;
 
 use crate::harness::*;
 
-/// More than any disk has.
+/// A disk reserve that is larger than any disk, so that the disk always counts as low.
 const RESERVE_BYTES: u64 = u64::MAX / 8;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_without_space_transfers_to_a_live_member() {
+async fn leader_without_disk_space_transfers_leadership_to_a_live_member() {
     let mut cluster = Cluster::found(3).await;
     let id = |cluster: &Cluster, at: usize| cluster.member(at).status().member_id;
     let mut members = [0, 1, 2];

@@ -1,4 +1,4 @@
-//! CSI's controller service: makes, attaches, grows, copies and deletes image files.
+//! CSI's controller service, which creates, attaches, expands, copies and deletes image files.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use xebec_proto::csi::*;
 use crate::Plugin;
 use crate::disks::size;
 
-/// The smallest volume that holds a file system.
+/// The size of the smallest volume that can hold a file system, in bytes.
 const LEAST: u64 = 16 << 20;
 
 const CAPABILITIES: [rpc::Type; 6] = [

@@ -9,7 +9,8 @@ use tonic::Status;
 use crate::run;
 use crate::system::{device, mount_of};
 
-/// See the module's documentation. Everything is stored in files: processes come and go, and several nodes share them.
+/// The driver's volumes, snapshots and attachments. All are stored in files, because the driver's processes restart and several nodes share
+/// them.
 pub struct Disks {
     data: PathBuf,
     volumes: PathBuf,
@@ -38,17 +39,17 @@ impl Disks {
         existing(self.snapshots.join(id))
     }
 
-    /// The folder of a volume that exists for one pod alone.
+    /// Returns the folder of an ephemeral inline volume, which exists for one pod only.
     pub fn inline(&self, id: &str) -> PathBuf {
         self.data.join("inline").join(id)
     }
 
-    /// What a test says is wrong with all volumes.
+    /// Returns the abnormal condition that a test has set for all volumes, if any.
     pub fn trouble(&self) -> Option<String> {
         fs::read_to_string(self.data.join("sick")).ok()
     }
 
-    /// Makes a volume, empty or with the content of another image. One that is there already must have this size.
+    /// Creates a volume, either empty or with the content of the image `source`. If the volume already exists, it must have this size.
     pub async fn create(&self, id: &str, bytes: u64, source: Option<&Path>) -> Result<(), Status> {
         if let Ok(image) = self.volume(id) {
             return if size(&image)? == bytes {
@@ -80,7 +81,7 @@ impl Disks {
         gone(fs::remove_dir_all(self.volumes.join(id)))
     }
 
-    /// Lets the image have at least so many bytes, and returns how many it has.
+    /// Expands a volume's image to at least `bytes`, and returns its size.
     pub fn grow(&self, id: &str, bytes: u64) -> Result<u64, Status> {
         let image = self.volume(id)?;
         let bytes = bytes.max(size(&image)?);
@@ -120,7 +121,7 @@ impl Disks {
         ))
     }
 
-    /// Keeps what the volume holds now, and returns how large that is.
+    /// Saves the current content of `volume` as the snapshot `id`, and returns its size.
     pub async fn take_snapshot(&self, id: &str, volume: &str) -> Result<u64, Status> {
         let (source, kept) = (self.volume(volume)?, self.snapshots.join(id));
         if !kept.exists() {
@@ -158,7 +159,7 @@ fn gone(removed: std::io::Result<()>) -> Result<(), Status> {
     }
 }
 
-/// Copies an image whose file system stands still meanwhile, if it is mounted.
+/// Copies an image file. If its file system is mounted, it is frozen during the copy.
 async fn copy(from: &Path, to: &Path) -> Result<(), Status> {
     let mount = match device(from).await? {
         Some(device) => mount_of(&device).await,

@@ -1,11 +1,11 @@
-//! What a test lets go wrong: a file named after a call in the folder `faults` says how the next such call ends.
+//! Fault injection for the driver: a file in the folder `faults` that is named after a call decides how the next such call ends.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use tonic::{Response, Status};
 
-/// The words in such a file, and what they do.
+/// The keywords of a fault file, each with the moment and the kind of its fault.
 const FAULTS: [(&str, Moment, Fault); 6] = [
     ("fail", Moment::Before, Fault::Fail),
     ("fail-late", Moment::After, Fault::Fail),
@@ -17,9 +17,9 @@ const FAULTS: [(&str, Moment, Fault); 6] = [
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Moment {
-    /// Nothing has been done yet.
+    /// The fault strikes before the call has done any work.
     Before,
-    /// All has been done, and nobody learns of it.
+    /// The fault strikes after the call has done all its work, so the caller never learns of the result.
     After,
 }
 
@@ -31,7 +31,7 @@ enum Fault {
     Crash,
 }
 
-/// See the module's documentation.
+/// Injects the faults that a test requests through files in the folder `faults`.
 pub struct Faults {
     folder: PathBuf,
     journal: PathBuf,
@@ -45,7 +45,7 @@ impl Faults {
         Ok(Self { folder, journal })
     }
 
-    /// Does the work of a call, unless something goes wrong; writes both into the journal.
+    /// Runs the `work` of a call and injects the requested fault, if any. Both are written to the journal.
     pub async fn around<T>(
         &self,
         call: &str,
@@ -61,7 +61,7 @@ impl Faults {
         response.map(Response::new)
     }
 
-    /// The fault that waits for the call; it comes once.
+    /// Removes and returns the fault that is requested for `call`, so that it strikes only once.
     fn take(&self, call: &str) -> Option<(Moment, Fault)> {
         let file = self.folder.join(call);
         let word = std::fs::read_to_string(&file).ok()?;

@@ -1,5 +1,5 @@
-//! The file systems of volumes: ext4, and xfs where the volume is large enough. Only xfs grows while it is mounted on machines that take
-//! CAP_SYS_RESOURCE from their processes.
+//! The file systems of volumes: ext4, or xfs if the volume is large enough. Only xfs can grow while mounted on machines that deny
+//! CAP_SYS_RESOURCE to their processes.
 
 use std::path::Path;
 
@@ -8,17 +8,17 @@ use tonic::Status;
 use crate::run;
 use crate::system::mount_of;
 
-/// The smallest device that `mkfs.xfs` takes.
+/// The size of the smallest device that `mkfs.xfs` accepts, in bytes.
 const XFS_LEAST: u64 = 300 << 20;
 
-/// What is on a device; nothing on a new one.
+/// Returns the type of the file system on a device, or `None` for a new device.
 async fn kind(device: &str) -> Option<String> {
     let tag = "--match-tag=TYPE";
     let found = run!("blkid", "--probe", "--output=value", tag, device).await;
     found.ok().filter(|kind| !kind.is_empty())
 }
 
-/// Mounts a device of so many bytes, whose file system is made if there is none, and fills it.
+/// Mounts a device of `bytes`. Its file system is created if there is none, and grown to fill the device.
 pub async fn mount(device: &str, bytes: u64, target: &Path) -> Result<(), Status> {
     let kind = match kind(device).await {
         Some(kind) => kind,
@@ -42,7 +42,7 @@ pub async fn mount(device: &str, bytes: u64, target: &Path) -> Result<(), Status
     run!("mount", device, target).await.map(drop)
 }
 
-/// Lets a mounted file system fill its device.
+/// Grows a mounted file system to fill its device.
 pub async fn grow(device: &str) -> Result<(), Status> {
     let mount = mount_of(device).await;
     match (kind(device).await.as_deref(), mount) {

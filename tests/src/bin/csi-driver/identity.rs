@@ -1,4 +1,4 @@
-//! Who the driver is, for its callers and for the agent that it registers with.
+//! The driver's identity service for its callers, and its registration with the node agent.
 
 use std::path::PathBuf;
 
@@ -52,7 +52,7 @@ impl Identity for Plugin {
     }
 }
 
-/// Answers the agent that has found the plugin's socket.
+/// The registration service, which answers the agent that has found the plugin's socket.
 pub struct Registrar {
     pub driver: String,
     pub endpoint: PathBuf,

@@ -28,7 +28,7 @@ use xebec_proto::pluginregistration::registration_server::RegistrationServer;
 use disks::Disks;
 use faults::Faults;
 
-/// One plugin: everything that its services share.
+/// The state that the services of one CSI plugin share.
 #[derive(Clone)]
 struct Plugin {
     /// The driver's name.

@@ -20,7 +20,7 @@ const CAPABILITIES: [rpc::Type; 5] = [
     rpc::Type::VolumeCondition,
     rpc::Type::SingleNodeMultiWriter,
 ];
-/// In the context of a volume that exists for one pod alone.
+/// The key in the volume context that marks an ephemeral inline volume, which exists for one pod only.
 const EPHEMERAL: &str = "csi.storage.k8s.io/ephemeral";
 
 fn violation(what: &str) -> Status {
@@ -32,7 +32,7 @@ fn is_block(capability: Option<&VolumeCapability>) -> bool {
     matches!(form, Some(AccessType::Block(_)))
 }
 
-/// Writes what the agent passes about the pod into files, one for each piece.
+/// Writes the pod information that the agent passes in the volume context into files, one for each key.
 fn write_context(folder: &Path, context: &BTreeMap<String, String>) -> Result<(), Status> {
     std::fs::create_dir_all(folder)?;
     for (key, value) in context {
@@ -245,7 +245,7 @@ impl Node for Plugin {
             .await
     }
 
-    /// A file `sick` in the driver's folder says what is wrong with all volumes.
+    /// Reports a volume's statistics. A file `sick` in the driver's folder sets an abnormal condition for all volumes.
     async fn node_get_volume_stats(
         &self,
         request: Request<NodeGetVolumeStatsRequest>,

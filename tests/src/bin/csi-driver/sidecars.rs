@@ -1,4 +1,4 @@
-//! What upstream's sidecars do beside a driver: they turn objects of the API into calls, and responses into objects.
+//! The equivalent of upstream's CSI sidecars: they turn API objects into calls to the driver, and its responses into objects.
 
 mod attach;
 mod provision;
@@ -31,7 +31,7 @@ use xebec_proto::csi::volume_capability::{AccessMode, AccessType, BlockVolume, M
 
 /// How long the driver may take for a call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long after an error it is tried again.
+/// The delay before a failed step is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 struct Sidecars {
@@ -40,7 +40,7 @@ struct Sidecars {
     channel: Channel,
 }
 
-/// An error that `Controller` takes.
+/// A wrapper that gives an error the type that `Controller` requires.
 #[derive(Debug)]
 struct Failed(anyhow::Error);
 
@@ -99,7 +99,7 @@ pub async fn run(driver: &str, socket: &Path, kubeconfig: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Takes a step for every object that has changed, and again after errors.
+/// Runs a controller that calls `step` for every object that has changed, and retries after errors.
 async fn follow<K, F>(
     sidecars: &Arc<Sidecars>,
     controller: Controller<K>,
@@ -140,7 +140,7 @@ impl Sidecars {
         ControllerClient::new(self.channel.clone())
     }
 
-    /// Objects of a kind that the CRDs of snapshots bring, in one namespace or in all.
+    /// Returns the API for a kind from the volume snapshot CRDs, in one namespace or in all.
     fn snapshots(&self, kind: &str, namespace: Option<&str>) -> Api<DynamicObject> {
         let (client, kind) = (self.client.clone(), snapshot_kind(kind));
         match namespace {
@@ -161,7 +161,7 @@ impl Sidecars {
     }
 }
 
-/// Puts our finalizer on an object or takes it off.
+/// Adds the finalizer to an object or removes it, as `wanted` says.
 async fn set_finalizer<K>(api: &Api<K>, object: &K, finalizer: &str, wanted: bool) -> Result<()>
 where
     K: Resource + Clone + DeserializeOwned + fmt::Debug,
@@ -203,7 +203,7 @@ where
     Ok(())
 }
 
-/// How CSI calls what a claim or volume asks for.
+/// Converts the volume mode and access modes of a claim or volume to a CSI capability.
 fn capability(volume_mode: Option<&str>, access_modes: Option<&[String]>) -> VolumeCapability {
     let form = match volume_mode {
         Some("Block") => AccessType::Block(BlockVolume {}),
@@ -227,7 +227,7 @@ fn capability(volume_mode: Option<&str>, access_modes: Option<&[String]>) -> Vol
     }
 }
 
-/// Bytes of sizes as the tests write them: plain, or with `Mi` or `Gi`.
+/// Parses a quantity as the tests write it, plain or with `Mi` or `Gi`, into bytes.
 fn bytes(quantity: Option<&Quantity>) -> Result<i64> {
     let text = quantity.context("no size")?.0.as_str();
     let units = [("Gi", 30), ("Mi", 20), ("Ki", 10), ("", 0)];
@@ -238,7 +238,7 @@ fn bytes(quantity: Option<&Quantity>) -> Result<i64> {
     Ok(number.parse::<i64>().with_context(|| text.to_owned())? << shift)
 }
 
-/// A size as people write it.
+/// Formats a number of bytes as a readable quantity.
 fn quantity(bytes: i64) -> String {
     match bytes % (1 << 20) {
         0 => format!("{}Mi", bytes >> 20),

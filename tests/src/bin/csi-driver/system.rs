@@ -5,7 +5,7 @@ use std::path::Path;
 
 use tonic::Status;
 
-/// Runs a program and returns what it says.
+/// Runs a program and returns its output.
 pub async fn run(program: &str, arguments: &[&OsStr]) -> Result<String, Status> {
     let output = tokio::process::Command::new(program)
         .args(arguments)
@@ -22,7 +22,7 @@ pub async fn run(program: &str, arguments: &[&OsStr]) -> Result<String, Status> 
     }
 }
 
-/// Runs a program with these arguments, texts and paths alike.
+/// Runs a program with arguments that may be strings or paths.
 #[macro_export]
 macro_rules! run {
     ($program:literal $(, $argument:expr)*) => {
@@ -30,14 +30,14 @@ macro_rules! run {
     };
 }
 
-/// How often something is mounted at a path.
+/// Returns the number of mounts at `path`.
 pub fn mounts_at(path: &Path) -> Result<usize, Status> {
     let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
     let points = mounts.lines().filter_map(|line| line.split(' ').nth(4));
     Ok(points.filter(|point| Path::new(point) == path).count())
 }
 
-/// The device behind which an image file is now.
+/// Returns the loop device that an image file is currently attached to, if any.
 pub async fn device(image: &Path) -> Result<Option<String>, Status> {
     let listed = run!(
         "losetup",
@@ -50,7 +50,7 @@ pub async fn device(image: &Path) -> Result<Option<String>, Status> {
     Ok(listed.lines().next().map(|name| name.trim().to_owned()))
 }
 
-/// Where the file system of a device is mounted, once for all its mounts.
+/// Returns the first mount point of a device's file system, if it is mounted.
 pub async fn mount_of(device: &str) -> Option<String> {
     let output = "--output=TARGET";
     let found = run!(

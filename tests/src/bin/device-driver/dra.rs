@@ -24,14 +24,14 @@ use xebec_proto::pluginregistration::registration_server::{Registration, Registr
 use crate::{Data, listen};
 
 const CDI_DIRECTORY: &str = "/var/run/cdi";
-/// Health is reported only when it changes.
+/// How long a health report stays valid, in seconds. It is long, because health is reported only when it changes.
 const HEALTH_TIMEOUT_SECONDS: i64 = 3600;
 
 #[derive(Clone)]
 pub struct Driver {
     name: String,
     data: Data,
-    /// Also the name of the pool.
+    /// The node's name, which is also the name of the resource pool.
     node: String,
     client: Client,
 }
@@ -50,7 +50,7 @@ impl Driver {
         })
     }
 
-    /// Serves all on its registration socket.
+    /// Publishes the ResourceSlice, and serves all of the driver's services on its registration socket.
     pub async fn run(self, kubelet: &Path) -> Result<()> {
         self.publish().await?;
         let socket = kubelet.join(format!("plugins_registry/{}-reg.sock", self.name));

@@ -15,10 +15,10 @@ use futures::stream::{BoxStream, StreamExt};
 use tokio::net::UnixListener;
 use tokio_stream::wrappers::UnixListenerStream;
 
-/// How often files and sockets are looked at.
+/// The interval at which files and sockets are polled.
 const POLL: Duration = Duration::from_millis(200);
 
-/// Names, and whether each is healthy.
+/// The name of each device, and whether it is healthy.
 type Devices = Vec<(String, bool)>;
 
 /// The folder `DATA`.
@@ -35,7 +35,7 @@ impl Data {
         text.lines().map(device).collect()
     }
 
-    /// The devices now, and after each change.
+    /// Streams the current devices, and again after each change.
     fn watch(&self) -> BoxStream<'static, Devices> {
         let next = |(data, last): (Data, Option<Devices>)| async move {
             loop {

@@ -1,5 +1,5 @@
-//! An operator as people write them in Rust, unaware of Xebec; a test runs it as a pod. It brings its own CRD in two
-//! versions and converts between them, defaults and validates what is written, and keeps a roster beside each fleet.
+//! A typical operator in Rust that knows nothing of Xebec, which a test runs as a pod. It installs its own CRD in two versions and converts
+//! between them, defaults and validates its objects, and keeps a roster ConfigMap for each fleet.
 
 mod fleet;
 mod reconcile;

@@ -1,4 +1,4 @@
-//! The loop that keeps a roster, a ConfigMap, beside each fleet, and takes leave of fleets that go.
+//! The reconcile loop, which keeps a roster ConfigMap for each fleet, and finalizes fleets that are deleted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use serde_json::json;
 use crate::fleet::Fleet;
 use crate::register::SERVICE;
 
-/// How long it waits after an error.
+/// The delay before a failed reconcile is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 struct Context {

@@ -1,4 +1,4 @@
-//! Registers the operator, server-side applied as often as it starts: its CRD, and where its webhooks are.
+//! Registers the operator by a server-side apply at each start: its CRD and its webhook configurations.
 
 use anyhow::Result;
 use base64::Engine;
@@ -16,7 +16,7 @@ use crate::fleet::{Fleet, GROUP, definition};
 
 pub const SERVICE: &str = "fleet-operator";
 
-/// Ends once the API server serves fleets.
+/// Registers the CRD and the webhooks, and returns once the API server serves fleets.
 pub async fn all(client: &Client, namespace: &str, authority: &str) -> Result<()> {
     let at = |path: &str| {
         json!({

@@ -1,4 +1,4 @@
-//! What the operator answers to the API server: pure.
+//! The operator's responses to the API server's admission and conversion reviews. Pure.
 
 use kube::core::admission::{AdmissionRequest, AdmissionResponse, AdmissionReview};
 use kube::core::conversion::{ConversionRequest, ConversionResponse, ConversionReview};
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::fleet::{Fleet, convert};
 
-/// The response to a review that was sent to this path; none where nothing is.
+/// Returns the response to a review that was sent to `path`, or `None` if no webhook has that path.
 pub fn answer(path: &str, review: &[u8]) -> Option<serde_json::Result<Vec<u8>>> {
     let parsed = |answer: fn(AdmissionRequest<Fleet>) -> AdmissionResponse| {
         let review: AdmissionReview<Fleet> = serde_json::from_slice(review)?;
@@ -25,7 +25,7 @@ pub fn answer(path: &str, review: &[u8]) -> Option<serde_json::Result<Vec<u8>>> 
     }
 }
 
-/// A fleet without a flagship gets one.
+/// The mutating webhook, which gives a fleet without a flagship a default one.
 fn complete(request: AdmissionRequest<Fleet>) -> AdmissionResponse {
     let response = AdmissionResponse::from(&request);
     let nameless = |fleet: &&Fleet| fleet.spec.flagship.is_none();
@@ -39,7 +39,7 @@ fn complete(request: AdmissionRequest<Fleet>) -> AdmissionResponse {
     }
 }
 
-/// One ship must not lead.
+/// The validating webhook, which denies one particular ship as flagship.
 fn validate(request: AdmissionRequest<Fleet>) -> AdmissionResponse {
     let response = AdmissionResponse::from(&request);
     let flagship = request.object.and_then(|fleet| fleet.spec.flagship);

@@ -1,4 +1,4 @@
-//! The HTTPS server that the API server asks, and its certificate.
+//! The HTTPS server of the operator's webhooks, and its certificate.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -17,17 +17,17 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::reviews;
 
-/// Where it listens.
+/// The port on which the webhook server listens.
 const PORT: u16 = 8443;
 
-/// A certificate that is its own authority.
+/// A self-signed certificate, which is also its own CA.
 pub struct Certificate {
     pub tls: TlsAcceptor,
     pub pem: String,
 }
 
 impl Certificate {
-    /// One for a server of this name.
+    /// Creates a certificate for the server `name`.
     pub fn new(name: &str) -> Result<Self> {
         let key = rcgen::KeyPair::generate()?;
         let certificate = rcgen::CertificateParams::new([name.to_owned()])?.self_signed(&key)?;
@@ -42,7 +42,7 @@ impl Certificate {
     }
 }
 
-/// Answers reviews, for ever.
+/// Serves the webhooks' reviews forever.
 pub async fn reviews(tls: TlsAcceptor) -> Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
     loop {

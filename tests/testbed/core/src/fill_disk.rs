@@ -7,21 +7,21 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-/// More than a small file system has.
+/// An upper bound on the number of inodes of a small file system.
 const MAX_INODES: u32 = 1 << 16;
 
 /// A file system in memory with 1,000 inodes, which is unmounted when it is dropped.
 pub struct SmallDisk(tempfile::TempDir);
 
 impl SmallDisk {
-    /// Needs root.
+    /// Mounts an in-memory file system of `bytes`. Needs root.
     pub fn mount(bytes: u64) -> io::Result<Self> {
         let disk = Self(tempfile::tempdir()?);
         disk.mount_with(MsFlags::empty(), bytes)?;
         Ok(disk)
     }
 
-    /// Keeps the files.
+    /// Resizes the file system to `bytes`, and keeps its files.
     pub fn resize(&self, bytes: u64) -> io::Result<()> {
         self.mount_with(MsFlags::MS_REMOUNT, bytes)
     }
@@ -54,7 +54,7 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Takes all bytes that are free now. Call it again to take those freed since.
+/// Fills all bytes that are free now. Call it again to fill those that were freed since.
 pub fn bytes(mount_point: &Path) -> io::Result<()> {
     let path = filler(mount_point)?.join("bytes");
     let mut file = File::options().create(true).append(true).open(path)?;
@@ -69,7 +69,7 @@ pub fn bytes(mount_point: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Takes all inodes that are free now.
+/// Uses up all inodes that are free now.
 pub fn inodes(mount_point: &Path) -> io::Result<()> {
     let filler = filler(mount_point)?;
     (0..MAX_INODES)

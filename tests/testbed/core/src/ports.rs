@@ -1,6 +1,6 @@
-//! Chooses ports of loopback for the servers of tests and benchmarks.
+//! Chooses loopback ports for the servers of tests and benchmarks.
 //!
-//! A port that was bound as port 0 and closed again will not do: any connection or other test may get it before the server does.
+//! Binding port 0 and closing it again is not enough, because any connection or other test may get that port before the server does.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
 
-/// Above the ports of Kubernetes, and below NodePorts and those that the system gives to connections.
+/// The range from which ports are chosen: above the ports of Kubernetes, and below NodePorts and the system's ephemeral ports.
 const PORTS: Range<u16> = 11_000..30_000;
 const TRIES: usize = 1_000;
 
@@ -21,7 +21,8 @@ pub fn free_port() -> io::Result<u16> {
     free.ok_or_else(|| io::Error::other(format!("no port of {PORTS:?} is free")))
 }
 
-/// The lock is an abstract socket: it needs no file, and belongs to the network namespace as the port does.
+/// Reserves `port` against other callers. The lock is an abstract socket, which needs no file and belongs to the network namespace as the
+/// port does.
 fn reserve(port: u16) -> io::Result<()> {
     let name = SocketAddr::from_abstract_name(format!("xebec-test-port-{port}"))?;
     let lock = UnixListener::bind_addr(&name)?;
@@ -36,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_is_given_once_and_only_if_nobody_listens() -> io::Result<()> {
+    fn port_is_handed_out_once_and_only_if_nothing_listens_on_it() -> io::Result<()> {
         let port = free_port()?;
         assert!(PORTS.contains(&port));
         assert!(reserve(port).is_err());

@@ -1,4 +1,5 @@
-//! How a test says that it lacks something, so that none passes in silence; and where it finds data from outside the repository.
+//! Lets a test report that it was skipped for lack of something, so that no test passes silently, and finds test data from outside the
+//! repository.
 //!
 //! `scripts/test.sh` names a file in `XEBEC_SKIPPED`, and prints it after the last test.
 
@@ -9,7 +10,7 @@ use std::path::PathBuf;
 
 const OUTSIDE_DATA: &str = "XEBEC_TEST_DATA";
 
-/// The test, or a part of it, cannot run here: the kernel lacks a feature, or the process a permission.
+/// Records that the test, or a part of it, is skipped, because the kernel lacks a feature or the process a permission.
 pub fn because(why: impl Display) {
     let test = std::thread::current();
     let program = std::env::var("NEXTEST_BINARY_ID").unwrap_or_default();
@@ -22,12 +23,12 @@ pub fn because(why: impl Display) {
     }
 }
 
-/// The reason to give when a program is missing that the project's setup installs. `make test` fails for it.
+/// Returns the skip reason for a missing program that the project's setup installs. `make test` fails if a test is skipped for this reason.
 pub fn missing_tool(name: impl Display) -> String {
     format!("missing tool: {name}")
 }
 
-/// A file or folder of the outside data. If it is not there, the test counts as skipped.
+/// Returns the path of a file or folder of the external test data. If it does not exist, the test counts as skipped.
 pub fn outside_data(path: &str) -> Option<PathBuf> {
     let found = std::env::var_os(OUTSIDE_DATA).map(|folder| PathBuf::from(folder).join(path));
     let found = found.filter(|found| found.exists());

@@ -10,14 +10,14 @@ impl Cluster {
         Ok(kube::Client::try_from(self.client_config().await?)?)
     }
 
-    /// The same, without retries, so that the caller sees a 503.
+    /// Returns a kube-rs client as admin that does not retry, so that the caller sees a 503.
     pub async fn client_without_retries(&self) -> Result<kube::Client> {
         let mut config = self.client_config().await?;
         config.default_retry = false;
         Ok(kube::Client::try_from(config)?)
     }
 
-    /// The same without credentials.
+    /// Returns a kube-rs client without credentials.
     pub async fn anonymous_client(&self) -> Result<kube::Client> {
         let mut config = self.client_config().await?;
         (config.auth_info, config.default_retry) = (Default::default(), false);

@@ -16,7 +16,7 @@ use crate::wait::eventually;
 
 const EXTENSION: &str = "process";
 const STOP_TIMEOUT: Duration = Duration::from_secs(40);
-/// Lines of a log that a failure shows.
+/// The number of log lines that a failure shows.
 const SHOWN_LINES: usize = 15;
 
 /// How a process is started.
@@ -88,7 +88,7 @@ impl Daemon {
         self.record().is_ok_and(|record| record.runs())
     }
 
-    /// The end of its log.
+    /// Returns the end of the process's log.
     pub fn tail(&self) -> Result<String> {
         Ok(tail(&self.record()?.launch.log, SHOWN_LINES))
     }

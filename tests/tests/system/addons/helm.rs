@@ -10,7 +10,7 @@ use tests::{Cluster, Kubectl, Process, contains, eventually, free_port, from_con
 
 use super::{WAIT_TIMEOUT, folder, prints};
 
-/// Without a node, the hook never ends.
+/// The template of the test chart. Its hook pod never finishes in a cluster without a node.
 const TEMPLATE: &str = r#"
 apiVersion: v1
 kind: ConfigMap
@@ -47,7 +47,7 @@ struct Setup {
 }
 
 impl Setup {
-    /// The chart `app` and the index of a repository are in `server/static`.
+    /// Starts a cluster that has the chart `app` and the index of a repository in `server/static`.
     fn new() -> Result<Option<Self>> {
         let Some(programs) = from_conda() else {
             tests::skip::because("helm is not installed");
@@ -250,7 +250,7 @@ fn a_release_of_k3s_is_adopted_and_an_interrupted_upgrade_is_completed() -> Resu
 }
 
 #[test]
-fn another_namespace_needs_an_administrators_permission() -> Result<()> {
+fn chart_for_another_namespace_needs_an_administrators_permission() -> Result<()> {
     let Some(setup) = Setup::new()? else {
         return Ok(());
     };
@@ -289,7 +289,7 @@ fn a_chart_that_was_never_deployed_is_installed_again() -> Result<()> {
 }
 
 #[test]
-fn an_upgrade_by_hand_that_was_interrupted_is_replaced() -> Result<()> {
+fn interrupted_manual_helm_upgrade_is_replaced() -> Result<()> {
     let Some(setup) = Setup::new()? else {
         return Ok(());
     };
@@ -314,7 +314,7 @@ fn an_upgrade_by_hand_that_was_interrupted_is_replaced() -> Result<()> {
 }
 
 #[test]
-fn a_tenant_cannot_steer_helm_through_the_records_of_a_release() -> Result<()> {
+fn tenant_cannot_control_helm_by_editing_release_records() -> Result<()> {
     let Some(setup) = Setup::new()? else {
         return Ok(());
     };

@@ -43,7 +43,7 @@ const GATEWAY_KINDS: [(&str, &str); 7] = [
 ];
 
 #[test]
-fn an_ingress_and_an_http_route_each_give_a_page() -> Result<()> {
+fn ingress_and_http_route_each_serve_a_page() -> Result<()> {
     let image = cache().context("no cache")?.join("traefik/image.tar");
     if !image.exists() {
         tests::skip::because("Traefik is not installed");
@@ -115,7 +115,8 @@ fn serves_page(url: &str, host: &str) -> Result<()> {
     })
 }
 
-/// The CRDs of the Gateway API's release if the outside data has them, and else CRDs of the same names without a schema.
+/// Installs the CRDs of the Gateway API's release if the external test data has them, and otherwise CRDs of the same names without a
+/// schema.
 fn install_gateway_crds(kubectl: &Kubectl) -> Result<()> {
     if let Some(file) = tests::skip::outside_data("software/gateway-api.yaml") {
         return kubectl

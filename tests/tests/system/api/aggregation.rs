@@ -11,13 +11,13 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use tests::{Background, Cluster, Host, Kubectl, Network, Process, contains, eventually};
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const SERVER: &str = include_str!("aggregation/server.py");
 const CLIENT_CA: &str = "get configmap -n kube-system extension-apiserver-authentication \
                          -o 'jsonpath={.data.requestheader-client-ca-file}'";
 
-/// Starts the other server with what it needs to know whom to trust; returns the certificate by which it is known.
+/// Starts the aggregated API server with the client CA that it must trust. Returns its process and its serving certificate.
 fn serve(host: &Host, directory: &Path, client_ca: &str) -> Result<(Process, String)> {
     let pair = rcgen::generate_simple_self_signed(vec!["things.default.svc".into()])?;
     let file = |name: &str| directory.join(name);
@@ -68,7 +68,7 @@ fn thing(name: &str, owner: &str) -> String {
 }
 
 #[test]
-fn another_servers_objects_are_like_any_other() -> Result<()> {
+fn objects_of_an_aggregated_api_behave_like_built_in_objects() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
     let network = Network::new()?;
@@ -112,7 +112,7 @@ fn another_servers_objects_are_like_any_other() -> Result<()> {
     Ok(())
 }
 
-/// What the other server answers on a connection that it has taken over.
+/// Returns what the aggregated server answers on an upgraded connection.
 fn shouted(kubectl: &Kubectl) -> Result<String> {
     let mut proxy = Background::start(&mut kubectl.command("proxy --port=0"))?;
     proxy.says("Starting to serve on ", WAIT_TIMEOUT)?;
@@ -137,7 +137,7 @@ fn shouted(kubectl: &Kubectl) -> Result<String> {
     Ok(String::from_utf8_lossy(&response).into_owned())
 }
 
-/// What belongs to something goes with it, and what is in a namespace goes with that.
+/// Checks that the aggregated API's objects are garbage-collected with their owner, and deleted with their namespace.
 fn controllers_look_after_them(kubectl: &Kubectl, create: &str) -> Result<()> {
     kubectl.run("create configmap owner")?;
     let uid = kubectl.run("get configmap owner -o jsonpath={.metadata.uid}")?;

@@ -24,7 +24,7 @@ use routes::{Fixture, discover};
 const CONCURRENCY: usize = 24;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_route_needs_its_own_permission_and_shows_and_changes_no_more() -> Result<()> {
+async fn every_route_needs_its_own_permission_and_exposes_or_changes_nothing_else() -> Result<()> {
     let provider = IdentityProvider::start()?;
     let cluster =
         Cluster::control_plane_and(&logins::flags(&provider)?.each_ref().map(String::as_str))?;

@@ -1,4 +1,4 @@
-//! The API as clients meet it: verbs, errors and bad input, against a control plane without a node.
+//! Tests of the API as clients use it, against a control plane without a node: verbs, errors and bad input.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use tests::{Cluster, Kubectl, contains, eventually, kubectls};
 
-/// What follows a start may come this much later.
+/// The timeout for things that become available shortly after a start.
 const START: Duration = Duration::from_secs(20);
 
 const DEPLOYMENT: &str = "
@@ -24,7 +24,7 @@ spec:
     spec: {containers: [{name: web, image: web:1}]}
 ";
 
-/// One cluster, every kubectl of the machine: what users type first.
+/// Runs the commands that users type first against one cluster, with every kubectl of the machine.
 #[test]
 fn kubectl_works_as_on_any_kubernetes() -> Result<()> {
     let cluster = Cluster::control_plane()?;
@@ -105,9 +105,9 @@ fn verbs(kubectl: &Kubectl) -> Result<()> {
     })
 }
 
-/// What tools look at to see how a cluster is: groups that are served, who leads, health.
+/// Checks what tools read to assess a cluster: the served groups, the leaders, and health.
 #[test]
-fn tools_find_what_they_look_at() -> Result<()> {
+fn tools_find_the_api_groups_leaders_and_health_endpoints() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
     let versions = kubectl.run("api-versions")?;
@@ -144,7 +144,7 @@ fn tools_find_what_they_look_at() -> Result<()> {
     contains(&kubectl.run("cluster-info")?, "is running at")
 }
 
-/// What a person gets wrong, with the response that Kubernetes gives.
+/// Sends typical user mistakes, and expects the responses that Kubernetes gives.
 #[test]
 fn bad_input_gets_kubernetes_own_responses() -> Result<()> {
     let cluster = Cluster::control_plane()?;
@@ -226,9 +226,9 @@ fn too_large(kubectl: &Kubectl) -> Result<()> {
     Ok(())
 }
 
-/// Noise on the port, slow clients, and a first restart: the server goes on, and every object is there.
+/// After garbage on the port, slow clients and a first restart, the server still serves and has every object.
 #[test]
-fn the_server_survives_noise_and_kill() -> Result<()> {
+fn server_survives_garbage_on_its_port_and_kill_9() -> Result<()> {
     let mut cluster = Cluster::control_plane()?;
     for noise in [
         &b"GET / HTTP/1.1\r\n\r\n"[..],
@@ -264,7 +264,7 @@ fn the_server_survives_noise_and_kill() -> Result<()> {
     cluster.stop()
 }
 
-/// A second server on the same directory, and a port that is taken: one clear line each.
+/// A second server on the same directory, and a port that is in use, each fail with one clear line.
 #[test]
 fn a_start_that_cannot_work_says_why_in_one_line() -> Result<()> {
     let cluster = Cluster::control_plane()?;

@@ -3,11 +3,11 @@
 use anyhow::{Result, ensure};
 use tests::{binary, example_images, python};
 
-/// Every kind's highest numbers, and the largest objects of the kinds that cost the most.
+/// The pattern that selects the quick cases: every kind's highest numbers, and the largest objects of the most expensive kinds.
 const CASES: &str = "parameters|many volumes|highest|^(Pod . bound|(Service|NetworkPolicy|Role|ResourceClaim) .) largest";
 
 #[test]
-fn its_neighbour_notices_nothing() -> Result<()> {
+fn extreme_objects_of_one_tenant_do_not_disturb_another_tenant() -> Result<()> {
     let mut python = python("tests/tenants/run.py", None)?;
     python.args([binary()?, example_images()?]);
     ensure!(

@@ -1,5 +1,5 @@
-//! CRDs as real software ships them, megabytes of them: each is applied as people apply it, becomes
-//! Established and takes an object in each of its versions. They are outside data; without them there is nothing to test.
+//! Tests with megabytes of CRDs from real software: each is applied as users apply it, becomes Established, and accepts an object in each
+//! of its versions. The CRDs are external test data, without which there is nothing to test.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use regex::Regex;
 use serde_json::{Map, Value, json};
 use tests::{Cluster, Kubectl, contains, eventually};
 
-/// Texts that schemas may want by a pattern.
+/// Candidate strings for schema fields that must match a pattern.
 const TEXTS: [&str; 5] = [
     "a",
     "10m",
@@ -18,7 +18,7 @@ const TEXTS: [&str; 5] = [
     "@artifact/a",
 ];
 
-/// What rules want beside what schemas require.
+/// The fields that validation rules require in addition to those that the schemas require.
 const BY_RULES: [(&str, &str, &str); 2] = [
     (
         "HelmRelease",
@@ -61,7 +61,7 @@ fn crds_of_real_software_are_served() -> Result<()> {
     take_objects(&kubectl, &established(&kubectl)?)
 }
 
-/// All CRDs, as soon as each is.
+/// Waits until all CRDs are Established, and returns them.
 fn established(kubectl: &Kubectl) -> Result<Vec<Value>> {
     eventually("all are Established", Duration::from_secs(60), || {
         let mut list: Value = serde_json::from_str(&kubectl.run("get crd -o json")?)?;
@@ -101,7 +101,7 @@ fn take_objects(kubectl: &Kubectl, definitions: &[Value]) -> Result<()> {
     Ok(())
 }
 
-/// The smallest object that this version allows.
+/// Returns the smallest object that this version of a CRD accepts.
 fn object(spec: &Value, version: &Value) -> Result<Value> {
     let (group, kind) = (&spec["group"], &spec["names"]["kind"]);
     let (group, kind) = (

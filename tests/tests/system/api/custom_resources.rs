@@ -1,4 +1,4 @@
-//! What people do all day with objects of a kind that they have defined themselves, with every kubectl of the machine.
+//! Tests everyday operations on custom resources, with every kubectl of the machine.
 
 use anyhow::{Context, Result, ensure};
 use tests::{Cluster, Kubectl, contains, kubectls, run};
@@ -63,7 +63,7 @@ fn changes(kubectl: &Kubectl) -> Result<()> {
     Ok(())
 }
 
-/// What a harbor must not be, and in which words kubectl says so.
+/// Checks that invalid harbor objects are rejected, and the messages that kubectl shows for them.
 fn rejections(kubectl: &Kubectl) -> Result<()> {
     for (from, to, why) in [
         (

@@ -1,4 +1,4 @@
-//! Scheduler, controllers, quota and RBAC together give devices to pods. No agent runs: a Node object stands for one.
+//! Tests that the scheduler, controllers, quota and RBAC together allocate devices to pods. No agent runs: a Node object stands in for one.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -61,7 +61,7 @@ fn shows(kubectl: &Kubectl, object: &str, path: &str, expected: &str) -> Result<
 }
 
 #[test]
-fn each_device_has_one_pod_also_after_a_crash() -> Result<()> {
+fn each_device_is_allocated_to_one_pod_even_after_a_crash() -> Result<()> {
     let mut cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
     offer(&kubectl)?;

@@ -1,4 +1,4 @@
-//! Every file that users bring, in the forms in which they save it; and what is said of a wrong one.
+//! Tests that every input file is read in the forms in which users save it, and checks the errors for invalid files.
 
 use std::path::Path;
 use std::process::Command;
@@ -16,7 +16,7 @@ const FORMS: [Form; 3] = [
     |text| text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
 ];
 
-/// With a byte-order mark and Windows' line ends.
+/// Saves `text` with a byte-order mark and Windows line endings, in the encoding `form`, and returns the file's path.
 fn save(file: &Path, text: &str, form: Form) -> Result<String> {
     std::fs::write(
         file,
@@ -115,7 +115,7 @@ fn a_store_and_its_client_read_their_files_in_every_form() -> Result<()> {
 }
 
 #[test]
-fn a_wrong_value_names_its_key() -> Result<()> {
+fn error_for_an_invalid_configuration_value_names_its_key() -> Result<()> {
     let directory = tempfile::tempdir()?;
     Certificates::write(directory.path())?;
     #[rustfmt::skip]

@@ -1,4 +1,4 @@
-//! The API as programs meet it: a kube-rs client (typed objects, patches, watches) against a control plane without a node.
+//! Tests of the API as programs use it: a kube-rs client (typed objects, patches, watches) against a control plane without a node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use kube::{Client, Error, ResourceExt};
 use serde_json::{Value, json};
 use tests::{Cluster, eventually_async};
 
-/// What a machine with two busy cores may take for anything in here.
+/// The timeout for any step of these tests on a machine with two busy cores.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn config_map(name: &str, data: &str) -> ConfigMap {
@@ -30,7 +30,7 @@ fn config_map(name: &str, data: &str) -> ConfigMap {
     }
 }
 
-/// The reason of an error that the API answered.
+/// Returns the code and the reason of an API error.
 fn reason<T>(reply: Result<T, Error>) -> Result<(u16, String)> {
     match reply {
         Err(Error::Api(status)) => Ok((status.code, status.reason.clone())),
@@ -140,7 +140,7 @@ async fn namespace_goes_with_its_content(client: &Client) -> Result<()> {
     .await
 }
 
-/// A watch that is cut by kill -9 goes on from the last resourceVersion that it saw: nothing twice, nothing lost.
+/// A watch that `kill -9` interrupts resumes from the last resourceVersion that it saw, with no duplicate or lost events.
 #[tokio::test]
 async fn watches_resume_after_kill() -> Result<()> {
     let mut cluster = Cluster::control_plane()?;
@@ -196,14 +196,14 @@ fn note(event: WatchEvent<ConfigMap>, version: &mut String, seen: &mut Vec<Strin
     Ok(())
 }
 
-/// Watchers that never read hold up nobody, and the server holds no more than a bounded share for each.
+/// Watchers that never read block no other client, and the server buffers only a bounded amount for each.
 #[tokio::test]
-async fn slow_clients_cost_little() -> Result<()> {
+async fn watchers_that_never_read_block_nobody_and_use_bounded_memory() -> Result<()> {
     const SLOW: usize = 30;
-    /// Each update brings this much to every watcher.
+    /// The number of bytes that each update sends to every watcher.
     const UPDATE_BYTES: usize = 200 << 10;
     const UPDATES: usize = 300;
-    /// Far less than what 30 queues of 60 MB each would hold.
+    /// The limit on the server's memory growth, in MiB. It is far less than 30 queues of 60 MB each would hold.
     const GROWTH_LIMIT_MIB: u64 = 256;
     let cluster = Cluster::control_plane()?;
     let pid = cluster.pid().context("running")?;
@@ -244,9 +244,9 @@ fn resident_mib(pid: u32) -> Result<u64> {
     Ok(kib >> 10)
 }
 
-/// A body in a language that the API does not speak, and a response asked for in one.
+/// Sends a body in a media type that the API does not support, and requests a response in one.
 #[tokio::test]
-async fn unsupported_media_types_are_named() -> Result<()> {
+async fn unsupported_media_types_are_rejected_with_a_clear_error() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let client = cluster.client().await?;
     let ask = async |method: &str, content: &str, accept: &str, body: &str| -> Result<Value> {

@@ -29,7 +29,7 @@ fn with_token(cluster: &Cluster, token: &str, arguments: &str, input: &str) -> R
         .run_with(&format!("{flags} {arguments}"), input)
 }
 
-/// What `kubectl auth whoami` does, which older ones lack.
+/// Does what `kubectl auth whoami` does, which older versions of kubectl lack.
 fn whoami(cluster: &Cluster, token: &str) -> Result<Value> {
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     let create = "create --raw /apis/authentication.k8s.io/v1/selfsubjectreviews -f -";
@@ -47,13 +47,13 @@ fn token_review(cluster: &Cluster, spec: Value) -> Result<String> {
     )
 }
 
-/// kubectl gets 401, and a TokenReview gives the reason.
+/// Checks that `token` is rejected: kubectl gets 401, and a TokenReview gives `reason`.
 fn rejected(cluster: &Cluster, token: &str, reason: &str) -> Result<()> {
     contains(&format!("{:?}", whoami(cluster, token)), "Unauthorized")?;
     contains(&token_review(cluster, json!({"token": token}))?, reason)
 }
 
-/// Waits for a line of `/readyz`, which must pass all the same.
+/// Waits until `/readyz` shows `line`. The readiness check must still pass.
 fn shows(cluster: &Cluster, line: &str) -> Result<()> {
     eventually(line, WAIT_TIMEOUT, || {
         contains(&cluster.kubectl()?.run("get --raw /readyz?verbose")?, line)

@@ -1,4 +1,4 @@
-//! Masters publish the names of their API certificates, which no node may get.
+//! Tests that masters publish the names in their API certificates, which no node's certificate may get.
 
 use std::time::Duration;
 

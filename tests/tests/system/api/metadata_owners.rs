@@ -1,5 +1,5 @@
-//! Whatever Xebec puts on objects (finalizers, annotations, labels, taints, conditions), somebody takes off or keeps true. Here is
-//! who: a mark in the source text that has no row fails the test, and so does a row without its mark.
+//! Every finalizer, annotation, label, taint and condition that Xebec puts on objects needs an owner that removes it or keeps it correct.
+//! This file lists the owners: a name in the source code without a row fails the test, and so does a row whose name is not in the source.
 
 mod conditions;
 
@@ -8,18 +8,18 @@ use std::collections::BTreeSet;
 use conditions::CONDITIONS;
 use tests::repository;
 
-/// Who ends a mark or keeps it true.
+/// The owner that removes a finalizer, annotation, label or taint, or keeps it correct.
 #[derive(Clone, Copy, Debug)]
 enum End {
-    /// The code in this file, below the root.
+    /// The owner is the code in this file, given relative to the repository's root.
     By(&'static str),
-    /// The same, where the file does not spell the name but has it from this constant.
+    /// The owner is the code in this file, which does not spell the name but takes it from this constant.
     ByConstant(&'static str, &'static str),
-    /// Nobody needs to: it says what stays true as long as the object is there, and goes with it.
+    /// No owner is needed: the value stays correct as long as the object exists, and is deleted with it.
     WithObject,
-    /// Its owner: Xebec reads it, or writes down what a user chose.
+    /// The owner is the user: Xebec only reads the value, or records what a user chose.
     User,
-    /// It is no mark on an object: a type, a signer, a resource, a key of the audit log.
+    /// The name is not set on objects: it is a type, a signer, a resource, or a key of the audit log.
     NoMark,
 }
 use End::{By, ByConstant, NoMark, User, WithObject};
@@ -28,7 +28,7 @@ const HELM: &str = "control-plane/addons/src/helm/chart.rs";
 const CONTROLLERS: &str = "control-plane/controllers/src";
 const VOLUME_REPORT: &str = "node/volumes/src/local/report.rs";
 
-/// Finalizers without a domain: the source text does not tell them from other words.
+/// The finalizers without a domain, which cannot be told from other words in the source code.
 const PLAIN_FINALIZERS: [(&str, &str); 2] = [
     (
         "orphan",
@@ -40,7 +40,7 @@ const PLAIN_FINALIZERS: [(&str, &str); 2] = [
     ),
 ];
 
-/// Every name with a domain, in order.
+/// Every name with a domain that occurs in the source code, sorted, with its owner.
 const MARKS: &[(&str, End)] = &[
     (".deviceclass.resource.k8s.io/devices", NoMark),
     (".kube/cache", NoMark),
@@ -490,7 +490,7 @@ fn is_test(path: &str) -> bool {
         .any(|part| path.contains(part))
 }
 
-/// `DOMAIN/NAME` between quotes, where it is no version of an API group.
+/// Returns the quoted `DOMAIN/NAME` strings in `text` that are not versions of an API group.
 fn marks(text: &str) -> impl Iterator<Item = &str> {
     text.split('"').filter(|word| {
         let Some((domain, name)) = word.split_once('/') else {
@@ -553,7 +553,7 @@ fn every_finalizer_label_annotation_and_taint_has_an_owner() {
     report(findings);
 }
 
-/// Finalizers hold objects back: the one who takes them off must be a controller that looks at all of them at every start.
+/// Finalizers block deletion, so each must be removed by a controller that examines all objects at every start.
 #[test]
 fn finalizers_are_removed_by_controllers() {
     let finalizers = MARKS.iter().filter(|(name, _)| {

@@ -14,7 +14,7 @@ use crate::raw_client::{Client, NOBODY};
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flow_schema_takes_effect_and_shows() -> Result<()> {
+async fn flow_schema_takes_effect_and_is_observable() -> Result<()> {
     let cluster = Cluster::control_plane_and(&["--max-requests-inflight=50"])?;
     let (kubectl, client) = (cluster.kubectl()?, Client::of(&cluster).await?);
     let create = |kind: &str, spec| {
@@ -75,7 +75,7 @@ async fn a_flow_schema_takes_effect_and_shows() -> Result<()> {
 }
 
 #[test]
-fn defaults_are_restored_unless_an_administrator_owns_them() -> Result<()> {
+fn default_flow_control_objects_are_restored_unless_an_administrator_owns_them() -> Result<()> {
     let mut cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
     eventually("the defaults exist", WAIT_TIMEOUT, || {

@@ -27,7 +27,7 @@ const SERVICES: &str = "/api/v1/namespaces/default/services";
 
 struct ProtobufClient(Client);
 
-/// An object in its envelope.
+/// Encodes an object in Kubernetes' protobuf envelope.
 fn wrap<T: Message>(api_version: &str, kind: &str, object: &T) -> Vec<u8> {
     let envelope = Unknown {
         type_meta: Some(TypeMeta {
@@ -40,7 +40,7 @@ fn wrap<T: Message>(api_version: &str, kind: &str, object: &T) -> Vec<u8> {
     [b"k8s\0".to_vec(), envelope.encode_to_vec()].concat()
 }
 
-/// The kind of what is in an envelope, and the object.
+/// Decodes Kubernetes' protobuf envelope into the kind and the object.
 fn unwrap<T: Message + Default>(bytes: &[u8]) -> Result<(String, T)> {
     let bytes = bytes.strip_prefix(b"k8s\0").context("no protobuf")?;
     let envelope = Unknown::decode(bytes)?;

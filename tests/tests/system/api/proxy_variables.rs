@@ -10,7 +10,7 @@ use tests::{Network, Process, binary, eventually};
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[test]
-fn the_issuer_and_s3_are_called_by_one_rule() -> Result<()> {
+fn calls_to_the_oidc_issuer_and_s3_follow_the_same_proxy_rule() -> Result<()> {
     let network = Network::new()?;
     let host = network.host(10)?;
     // Loopback addresses are never proxied, so the servers are at this end of the host's link.

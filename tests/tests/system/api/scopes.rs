@@ -1,4 +1,4 @@
-//! Lists and watches of the whole binary, held against a plain map.
+//! Tests lists and watches of the whole binary against a plain map as the model.
 
 #[path = "../../../../control-plane/api-server/tests/api/model.rs"]
 mod model;
@@ -11,7 +11,7 @@ use tests::Cluster;
 const SEED: u64 = 0x5eed;
 const STEPS: usize = 250;
 
-/// Numbers that look like chance and are the same each time (SplitMix64).
+/// Returns a deterministic pseudo-random sequence of steps (SplitMix64).
 fn steps(mut state: u64) -> impl Iterator<Item = Step> {
     std::iter::from_fn(move || {
         state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);

@@ -1,5 +1,5 @@
-//! What is safe without a flag: encryption at rest, the audit log, files' modes, who may see and do what. A control plane
-//! without a node, strangers, and nodes that are only certificates.
+//! Tests of the security defaults: encryption at rest, the audit log, file modes, and who may see and do what. They use a control plane
+//! without a node, unauthenticated clients, and nodes that are only certificates.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -16,13 +16,13 @@ use rcgen::{CertificateParams, DnType, KeyPair};
 use serde_json::{Value, json};
 use tests::{Cluster, binary, contains, eventually, eventually_async, run};
 
-/// What a machine with two busy cores may take for anything in here.
+/// The timeout for any step of these tests on a machine with two busy cores.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Text that must be nowhere on the disk, and text that is there.
+/// A marker that must not appear anywhere on disk, and a control text that must.
 const MARKER: &str = "a-value-that-nobody-may-find";
 const CONTROL: &str = "a-value-that-anybody-may-find";
 
-/// `xebec GROUP …` against the cluster.
+/// Runs `xebec GROUP …` against the cluster, and returns its output.
 fn xebec(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
     let mut command = Command::new(binary()?);
     let kubeconfig = format!("--kubeconfig={}", cluster.kubeconfig().display());
@@ -70,7 +70,7 @@ fn secrets_are_encrypted_on_the_disk_and_their_key_can_be_changed() -> Result<()
     audit(&kubectl, &server)
 }
 
-/// Directories are their owner's, and so is every key.
+/// Checks that the directories and every key are accessible only to their owner.
 fn modes(server: &Path) -> Result<()> {
     let mode =
         |path: &Path| -> Result<u32> { Ok(std::fs::metadata(path)?.permissions().mode() & 0o777) };
@@ -104,7 +104,7 @@ fn modes(server: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Writes are recorded with who made them, reads of Secrets too, contents never.
+/// Checks that the audit log records writes and reads of Secrets with their user, and never their contents.
 fn audit(kubectl: &tests::Kubectl, server: &Path) -> Result<()> {
     let event = |verb: &str, resource: &str| {
         eventually("the audit log has the event", WAIT_TIMEOUT, || {
@@ -136,7 +136,7 @@ fn audit(kubectl: &tests::Kubectl, server: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A client with its own credentials, or none: a `user` of a kubeconfig.
+/// Returns a client with the credentials in `user`, a kubeconfig user entry, which may have none.
 async fn client(cluster: &Cluster, user: Value) -> Result<Client> {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let ca = std::fs::read(cluster.data_dir().join("server/tls/ca.crt"))?;
@@ -152,7 +152,7 @@ async fn client(cluster: &Cluster, user: Value) -> Result<Client> {
     Ok(Client::try_from(config)?)
 }
 
-/// One request; what is refused is answered with code and message.
+/// Sends one request, and returns the body, or the code and the message if it is rejected.
 async fn ask(
     client: &Client,
     method: &str,
@@ -180,8 +180,11 @@ async fn ask(
     }
 }
 
+/// Sends a request that must be rejected.
+///
 /// # Errors
-/// Unless the request is refused with exactly this.
+///
+/// The request is not rejected with exactly this code and message.
 async fn refused(
     client: &Client,
     method: &str,
@@ -236,7 +239,8 @@ async fn anonymous_users_see_little_and_tokens_are_trusted_by_their_signature() 
     refused(&wrong, "GET", "/version", Value::Null, 401, "Unauthorized").await
 }
 
-/// As kubeadm's: the kubeconfig is good if the signature under the token's id is that of the token's secret.
+/// Checks token discovery as kubeadm does: the kubeconfig is trusted if the signature under the token's id was made with the token's
+/// secret.
 async fn discovery(cluster: &Cluster, stranger: &Client, path: &str) -> Result<()> {
     let token = xebec(cluster, &["token", "create"])?;
     let (_, bootstrap) = token.trim().split_once("::").context("a token")?;
@@ -306,7 +310,7 @@ fn signing_request(name: &str, pem: &str) -> Value {
 
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 
-/// A node that joins by a bootstrap token: its client, and the request that it made.
+/// Joins a node by a bootstrap token, and returns its client and the certificate request that it made.
 async fn node(cluster: &Cluster, admin: &Client, name: &str) -> Result<(Client, String)> {
     let token = xebec(cluster, &["token", "create"])?;
     let (_, bootstrap) = token.trim().split_once("::").context("a token")?;
@@ -335,7 +339,7 @@ fn pod(name: &str, node: &str, secret: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_nodes_certificate_is_good_for_its_own_things_only() -> Result<()> {
+async fn node_certificate_grants_access_only_to_that_nodes_own_objects() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let admin = cluster.client().await?;
     let (a, request_of_a) = node(&cluster, &admin, "node-a").await?;
@@ -380,7 +384,7 @@ fn eviction(pod: &str) -> Value {
     json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod, "namespace": "default"}})
 }
 
-/// Node a asks for what is node b's.
+/// Checks that node `a` is denied the objects of node `b`.
 async fn others_objects(a: &Client, space: &str) -> Result<()> {
     allowed(a, "GET", &format!("{space}/secrets/of-a"), Value::Null).await?;
     allowed(a, "GET", &format!("{space}/pods/pod-a"), Value::Null).await?;
@@ -423,7 +427,8 @@ async fn others_objects(a: &Client, space: &str) -> Result<()> {
     .await
 }
 
-/// Node b asks for the name of node a: with a key of its own, and with the very request that node a made.
+/// Checks that node `b` gets no certificate for the name of node `a`, either with a key of its own or with the very request that node `a`
+/// made.
 async fn others_names(b: &Client, request_of_a: &str) -> Result<()> {
     let forged = request_for("node-a", &KeyPair::generate()?)?;
     for (name, pem) in [("forged", forged.as_str()), ("replayed", request_of_a)] {
@@ -443,7 +448,7 @@ async fn others_names(b: &Client, request_of_a: &str) -> Result<()> {
     Ok(())
 }
 
-/// A claim with its volume, the volume's attachment to a node, and a pod there that uses the claim.
+/// Creates a claim with its volume, the volume's attachment to `node`, and a pod on that node that uses the claim.
 async fn volume_of(admin: &Client, space: &str, name: &str, node: &str) -> Result<()> {
     let size = json!({"storage": "1Gi"});
     let volume = json!({
@@ -487,7 +492,7 @@ fn csi_node(name: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_node_has_the_volumes_of_its_own_pods_only() -> Result<()> {
+async fn node_can_access_only_the_volumes_of_its_own_pods() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let admin = cluster.client().await?;
     let space = "/api/v1/namespaces/default";

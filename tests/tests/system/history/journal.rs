@@ -8,7 +8,7 @@ use tests::{Cluster, Kubectl, Machine, Network, binary, contains, released, run}
 
 use super::{changes, fails, get, try_xebec, until, xebec};
 
-/// A ConfigMap or Secret `large`, with a value of so many bytes.
+/// Writes a ConfigMap or Secret called `large`, with a value of `bytes` bytes.
 fn write_large(
     kubectl: &Kubectl,
     namespace: &str,
@@ -26,7 +26,7 @@ fn write_large(
 }
 
 #[test]
-fn routine_writes_are_left_out() -> Result<()> {
+fn routine_writes_are_not_recorded_in_the_journal() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     let operator = "--as=system:serviceaccount:default:operator --as-group=system:masters";
@@ -83,7 +83,7 @@ fn routine_writes_are_left_out() -> Result<()> {
 }
 
 #[test]
-fn secrets_are_encrypted_hidden_and_can_be_purged() -> Result<()> {
+fn secrets_in_the_journal_are_encrypted_hidden_and_can_be_purged() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     let marker = "TUFSS0VSTUFSS0VS";

@@ -1,4 +1,4 @@
-//! A mistake of many changes is undone as one, and a name that can mean two changes is never guessed at.
+//! Tests that a mistake of many changes is undone as a whole, and that a name that can mean two changes is never guessed.
 
 use std::collections::BTreeMap;
 
@@ -90,7 +90,7 @@ fn workloads(kubectl: &Kubectl) -> Result<Vec<String>> {
     Ok(shown.collect())
 }
 
-/// Waits until the StatefulSet's controller and the garbage collector have followed a change.
+/// Waits until the StatefulSet's controller and the garbage collector have reconciled a change of its replicas.
 fn await_replicas(kubectl: &Kubectl, name: &str, replicas: usize) -> Result<()> {
     until("pods and claims follow", || {
         let found = kubectl.run(&format!("-n shop get pods,pvc -l set={name} -o name"))?;
@@ -99,7 +99,7 @@ fn await_replicas(kubectl: &Kubectl, name: &str, replicas: usize) -> Result<()> 
     })
 }
 
-/// Its claims go with its pods.
+/// Creates a StatefulSet whose claims are deleted with its pods.
 fn create_stateful_set(kubectl: &Kubectl, name: &str) -> Result<()> {
     let labels = json!({"set": name});
     let claim = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "", "resources": {"requests": {"storage": "1Mi"}}});
@@ -163,7 +163,7 @@ fn random_mistakes_with_workloads_are_undone_with_their_claims() -> Result<()> {
     Ok(())
 }
 
-/// `HISTORY_SEED` chooses another run.
+/// `HISTORY_SEED` selects another random run.
 #[test]
 fn random_mistakes_are_undone_and_the_changes_of_others_stay() -> Result<()> {
     let seed = std::env::var("HISTORY_SEED").map_or(Ok(1), |text| text.parse())?;
@@ -213,7 +213,7 @@ fn random_mistakes_are_undone_and_the_changes_of_others_stay() -> Result<()> {
 }
 
 #[test]
-fn a_name_that_can_mean_two_changes_is_not_guessed_at() -> Result<()> {
+fn ambiguous_name_of_a_change_is_not_guessed() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     let enforce = |level: &str| {
@@ -259,7 +259,7 @@ fn a_name_that_can_mean_two_changes_is_not_guessed_at() -> Result<()> {
 }
 
 #[test]
-fn types_are_those_of_kubectl_and_several_objects_make_one_plan() -> Result<()> {
+fn undo_accepts_kubectl_type_names_and_makes_one_plan_for_several_objects() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     kubectl.run("create deployment web --image=none")?;
@@ -335,7 +335,7 @@ fn the_undo_of_a_scale_down_brings_back_its_claims() -> Result<()> {
 }
 
 #[test]
-fn a_claim_that_was_terminating_before_the_journal_began_comes_back() -> Result<()> {
+fn undo_restores_a_claim_that_was_terminating_before_the_journal_began() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data", "finalizers": ["example.com/in-use"]},
@@ -357,7 +357,7 @@ fn a_claim_that_was_terminating_before_the_journal_began_comes_back() -> Result<
 }
 
 #[test]
-fn a_period_deletes_no_data_and_reverts_an_object_that_is_back() -> Result<()> {
+fn undo_of_a_time_period_deletes_no_data_and_reverts_a_recreated_object() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     let apply = |object: Value| kubectl.run_with("apply -f -", &object.to_string());
@@ -406,7 +406,7 @@ fn a_period_deletes_no_data_and_reverts_an_object_that_is_back() -> Result<()> {
 }
 
 #[test]
-fn a_replacement_stays_if_the_earlier_object_would_be_rejected() -> Result<()> {
+fn undo_keeps_a_replacement_if_the_earlier_object_would_be_rejected() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     let uid =
@@ -434,7 +434,7 @@ fn a_replacement_stays_if_the_earlier_object_would_be_rejected() -> Result<()> {
 }
 
 #[test]
-fn a_partial_undo_goes_on_without_a_claim_that_a_pod_holds() -> Result<()> {
+fn partial_undo_continues_without_a_claim_that_a_pod_uses() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     kubectl.run("create namespace shop")?;

@@ -1,6 +1,6 @@
-//! Random writes, cascading deletions, undos and leader changes on three masters, held against a plain model. Needs root.
+//! Tests random writes, cascading deletions, undos and leader changes on three masters against a plain model. Needs root.
 //!
-//! `HISTORY_SEED` and `HISTORY_STEPS` choose another run.
+//! `HISTORY_SEED` and `HISTORY_STEPS` select another run.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ type State = BTreeMap<Key, Object>;
 struct Object {
     uid: String,
     value: String,
-    /// Its owner's UID, or "".
+    /// The UID of the object's owner, or an empty string if it has none.
     owner: String,
 }
 
@@ -43,9 +43,9 @@ enum Undoable {
 #[derive(Default)]
 struct Model {
     state: State,
-    /// With the IDs of their changes.
+    /// The changes that can be undone, each with its ID.
     undoable: Vec<(Value, Undoable)>,
-    /// As it was after the last step, the newest first.
+    /// The journal as it was after the last step, newest first.
     journal: Vec<Value>,
     /// The entries that the current step must add.
     expected: Vec<String>,
@@ -178,7 +178,7 @@ impl Model {
         })
     }
 
-    /// Returns whether the change can be undone.
+    /// Applies the undo of `change` to the model, and returns whether the change can be undone.
     fn undo(&mut self, change: &Undoable) -> bool {
         match change {
             Undoable::Update { key, before, after } => {

@@ -22,7 +22,7 @@ metadata: {name: no-secrets}
 spec: {policyName: no-secrets, validationActions: [Deny]}
 ";
 
-/// The application, with a finished Job, and a Secret that its Widget owns.
+/// Installs the test application, with a finished Job and a Secret that its Widget owns.
 fn install(kubectl: &Kubectl) -> Result<()> {
     until("the application is applied", || {
         kubectl.run_with(APPLY, SHOP)
@@ -63,7 +63,7 @@ fn is_as(kubectl: &Kubectl, expected: &str) -> Result<()> {
 }
 
 #[test]
-fn a_deletion_is_undone_with_all_that_it_took_along() -> Result<()> {
+fn undo_of_a_deletion_restores_everything_that_was_deleted_with_it() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     install(kubectl)?;
@@ -132,7 +132,7 @@ fn a_deletion_is_undone_with_all_that_it_took_along() -> Result<()> {
 }
 
 #[test]
-fn nothing_newer_is_overwritten_without_a_flag() -> Result<()> {
+fn undo_overwrites_no_newer_change_without_a_flag() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     install(kubectl)?;
@@ -199,7 +199,7 @@ fn nothing_newer_is_overwritten_without_a_flag() -> Result<()> {
 }
 
 #[test]
-fn what_admission_and_controllers_derived_survives_an_undo() -> Result<()> {
+fn fields_derived_by_admission_and_controllers_survive_an_undo() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     let shows = |object: &str, path: &str, part: &str| {

@@ -3,9 +3,9 @@
 use anyhow::Result;
 use tests::{Machine, Network, WEB, across_nodes, binary, ready_nodes};
 
-/// `scripts/build-by-cargo-install.sh` builds that binary.
+/// `scripts/build-by-cargo-install.sh` builds the binary for this test.
 #[test]
-fn what_cargo_installs_runs_pods() -> Result<()> {
+fn binary_from_cargo_install_runs_pods() -> Result<()> {
     let program = binary()?.with_file_name("installed/bin/xebec");
     let network = Network::new()?;
     let mut master = Machine::start_program(program, network.host(10)?, "server", "master-1", &[])?;

@@ -1,10 +1,10 @@
-//! A running cluster of upstream's programs is imported, and its node changes over.
+//! Tests that a running cluster of upstream's programs is imported, and that its node switches to Xebec.
 
 use anyhow::{Context, Result};
 use tests::{binary, cache, etcd_3_5, example_images, kubectls, python, run};
 
 #[test]
-fn an_upstream_cluster_goes_on() -> Result<()> {
+fn imported_upstream_cluster_keeps_running() -> Result<()> {
     let upstream = cache().context("no home directory")?.join("kubernetes/bin");
     if !upstream.exists() {
         tests::skip::because("kube-apiserver is not installed");

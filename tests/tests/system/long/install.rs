@@ -22,7 +22,7 @@ const README: &str = "README.md";
 const INSTALL: &str = "docs/install.md";
 const UPGRADES: &str = "docs/upgrades.md";
 
-/// Follows the pages.
+/// Runs the commands of the README and the manual, as their reader would.
 #[derive(Default)]
 struct Reader {
     master: String,
@@ -46,7 +46,7 @@ impl Reader {
         self.lines(machine, &block(page, heading, 0)?)
     }
 
-    /// A block of two lines: one for a master, one for the machine that joins.
+    /// Joins the machine `new` with a two-line block of the manual: one line for a master, and one for the joining machine.
     fn join(&mut self, master: &FreshMachine, new: &FreshMachine, number: usize) -> Result<()> {
         let lines = block(README, "Add machines", number)?;
         self.token = self.lines(master, &lines[..1])?;
@@ -56,7 +56,7 @@ impl Reader {
 }
 
 #[test]
-fn fresh_machines_become_a_cluster_change_its_version_and_are_fresh_again() -> Result<()> {
+fn fresh_machines_form_a_cluster_change_version_and_are_clean_after_uninstall() -> Result<()> {
     let packages = Packages::get()?;
     let network = Network::new()?;
     let boot = |last, name| {
@@ -132,7 +132,7 @@ fn fresh_machines_become_a_cluster_change_its_version_and_are_fresh_again() -> R
     nothing_left_out(&[README, INSTALL, UPGRADES], &reader.run)
 }
 
-/// The command that it names for a firewall fixes it.
+/// Checks that the preflight checks name what is wrong, and that the command that they suggest for a firewall fixes it.
 fn check_names_what_is_wrong(reader: &mut Reader, machine: &FreshMachine) -> Result<()> {
     contains(
         &machine.fail("xebec install server --https-port 22")?,

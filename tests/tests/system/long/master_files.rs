@@ -1,6 +1,7 @@
-//! Each file of a master beside its store is removed, truncated and damaged in turn. `chaos file-sweep` does that for the store.
+//! Removes, truncates and damages each file of a master outside its store in turn. `chaos file-sweep` does that for the store.
 //!
-//! Every start must serve a Secret to the credentials from before, or refuse. After it has refused, putting the file back must help.
+//! Every start must either serve a Secret to the earlier credentials, or refuse to start. After it has refused, restoring the file must fix
+//! it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -89,7 +90,7 @@ fn sweep(master: &mut Machine) -> Result<()> {
 }
 
 #[test]
-fn a_sole_master_serves_or_refuses_after_each_fault_of_a_file() -> Result<()> {
+fn sole_master_serves_or_refuses_to_start_after_each_file_fault() -> Result<()> {
     let network = Network::new()?;
     let mut master = prepare(&network, 10, "master", &[])?;
     start(&mut master)?;
@@ -97,7 +98,7 @@ fn a_sole_master_serves_or_refuses_after_each_fault_of_a_file() -> Result<()> {
 }
 
 #[test]
-fn one_of_three_masters_serves_or_refuses_after_each_fault_of_a_file() -> Result<()> {
+fn one_of_three_masters_serves_or_refuses_to_start_after_each_file_fault() -> Result<()> {
     let (network, backup) = (Network::new()?, tempfile::tempdir()?);
     let flag = format!("--continuous-backup-dir={}", backup.path().display());
     let (mut masters, _) = three_masters(&network, &[&flag])?;

@@ -9,7 +9,7 @@ use tests::{binary, released};
 use crate::reference::{Settings, run, short};
 
 #[test]
-fn real_programs_and_their_clients_notice_only_what_a_step_explains() -> Result<()> {
+fn reference_cluster_shows_only_the_disruptions_that_each_step_explains() -> Result<()> {
     let path = |name| std::env::var_os(name).map(PathBuf::from);
     let minutes = std::env::var("REFERENCE_MINUTES").map_or(Ok(30), |text| text.parse::<u64>());
     let directory = tempfile::tempdir()?;

@@ -5,7 +5,7 @@ use tests::{binary, contains, released};
 
 use crate::chaos::run_chaos;
 
-/// Without the released binary this version changes to itself. How long clients wait is checked by the long form.
+/// Without the released binary, this version is upgraded to itself. How long clients wait is checked only by the long form.
 #[test]
 fn masters_and_nodes_are_upgraded_and_rolled_back_under_load() -> Result<()> {
     let directory = tempfile::tempdir()?;

@@ -1,6 +1,6 @@
-//! The pages for operators, followed to the letter: every command in the `sh` blocks of `PAGES` is run here from the page's
-//! own text, on machines that are namespaces with a network, a name and a /var/lib of their own. Needs root.
-//! `install/procedures.rs` and `install/witness.rs` run those that need the installed service.
+//! Follows the operator's manual to the letter: every command in the `sh` blocks of `PAGES` is run from the page's own text, on machines
+//! that are namespaces with their own network, name and /var/lib. Needs root. `install/procedures.rs` and `install/witness.rs` run the
+//! commands that need the installed service.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::symlink;
@@ -14,7 +14,7 @@ use tests::{
     repository, run,
 };
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 const PAGES: [&str; 4] = [
@@ -24,7 +24,7 @@ const PAGES: [&str; 4] = [
     "docs/disaster-recovery.md",
 ];
 
-/// Makes a machine out of the directory `$1` with the name `$2`, and holds it until it is killed.
+/// A script that turns the directory `$1` into a machine named `$2`, and keeps it alive until the script is killed.
 const MACHINE: &str = r#"
 set -eu
 mkdir -p "$1/var/lib"
@@ -34,7 +34,7 @@ touch "$1/up"
 exec sleep infinity
 "#;
 
-/// A machine; what was started there last goes on.
+/// A simulated machine, on which the last started process keeps running.
 struct Machine {
     started: Option<Process>,
     holder: Process,
@@ -86,7 +86,7 @@ impl Machine {
         printed.with_context(|| script.to_owned())
     }
 
-    /// Starts what goes on, and waits until this master serves.
+    /// Starts a long-running script, and waits until this master serves.
     fn start(&mut self, script: &str) -> Result<()> {
         self.started = None;
         let log = self.directory.path().join("log");
@@ -106,7 +106,7 @@ impl Machine {
     }
 }
 
-/// The commands that a machine has.
+/// Installs the commands that a machine needs below `root`.
 fn install_commands(root: &Path) -> Result<()> {
     let bin = root.join("bin");
     std::fs::create_dir_all(&bin)?;
@@ -115,9 +115,9 @@ fn install_commands(root: &Path) -> Result<()> {
     Ok(symlink(kubectl, bin.join("kubectl"))?)
 }
 
-/// Whoever follows the pages: knows what stands for what in them, and what was run already.
+/// Follows the manual's pages. It knows the real values of their placeholders, and which commands have been run.
 struct Operator {
-    /// What the pages write, and what it is here.
+    /// The placeholders in the pages, each with its value in this test.
     meant: Vec<(&'static str, String)>,
     run: BTreeSet<String>,
 }
@@ -128,7 +128,8 @@ impl Operator {
         self.meant.push((text, here.trim().to_owned()));
     }
 
-    /// A line of a page as it is run here: masters run in the foreground and without pods. Other tests cover the service and pods.
+    /// Adapts a line of a page to this test, in which masters run in the foreground and without pods. Other tests cover the service and
+    /// pods.
     fn here(&self, line: &str) -> String {
         let line = bare(line).replace("xebec install server", "xebec server");
         let mut line = line.replace("xebec server", "xebec server --disable-agent");
@@ -138,7 +139,7 @@ impl Operator {
         line
     }
 
-    /// Follows a block; what the last command said.
+    /// Runs a block of commands on `machine`, and returns the output of the last one.
     fn follow(&mut self, machine: &mut Machine, lines: &[String]) -> Result<String> {
         let (mut before, mut printed) = (String::new(), String::new());
         for line in lines {
@@ -215,7 +216,7 @@ fn look_and_rotate(operator: &mut Operator, machine: &mut Machine) -> Result<()>
     contains(&end, "notAfter=")
 }
 
-/// Waits until every master has the new CA, and trusts the old one as well or no more.
+/// Waits until every master has the new CA, and also trusts the old CA if and only if `both` is set.
 fn told(machine: &Machine, both: bool) -> Result<()> {
     eventually("every master has the CA", WAIT_TIMEOUT, || {
         let printed = machine.run("xebec certificate status")?;
@@ -239,7 +240,7 @@ fn fewer_controllers(operator: &mut Operator, machine: &mut Machine) -> Result<(
     })
 }
 
-/// How many controllers this master has started last.
+/// Returns the number of controllers that this master started most recently.
 fn controllers(machine: &Machine) -> Result<usize> {
     let log = machine.started.as_ref().context("running")?.tail();
     let (_, number) = log.rsplit_once(" controllers=").context(log.clone())?;
@@ -247,9 +248,9 @@ fn controllers(machine: &Machine) -> Result<usize> {
     Ok(number.parse()?)
 }
 
-/// Commands of `xebec` in the midst of a sentence or of a table have flags that the binary knows.
+/// The `xebec` commands inside the manual's sentences and tables must use only flags that the binary knows.
 #[test]
-fn commands_in_sentences_are_commands() -> Result<()> {
+fn inline_commands_in_the_manual_use_only_existing_flags() -> Result<()> {
     let mut looked_at = 0;
     for page in PAGES.into_iter().chain([
         "docs/install.md",

@@ -8,7 +8,7 @@ use tests::{
     Kubectl, Output, binary, contains, example_images, free_port, kubectls, repository, run,
 };
 
-/// A script of the Makefile on a directory and ports of its own.
+/// Runs the Makefile's scripts with a directory and ports of their own.
 struct Scripts {
     directory: tempfile::TempDir,
     flags: String,
@@ -33,7 +33,7 @@ impl Scripts {
         self.directory.path().join("data")
     }
 
-    /// In place of the caller's `~/.kube`.
+    /// Returns the directory that replaces the caller's `~/.kube`.
     fn kube_dir(&self) -> std::path::PathBuf {
         self.directory.path().join("kube")
     }
@@ -58,9 +58,9 @@ impl Scripts {
     }
 }
 
-/// What systemd would start is a command that exists, with flags that it has and the configuration that the unit names.
+/// The command that each systemd unit starts must exist, accept the unit's flags, and use the configuration that the unit names.
 #[test]
-fn units_start_what_there_is() -> Result<()> {
+fn systemd_units_start_existing_commands_with_valid_flags() -> Result<()> {
     for (part, config) in [
         ("server", "disable-agent: true"),
         ("agent", "server: https://192.0.2.1:6443"),
@@ -102,7 +102,7 @@ fn containerds(data_dir: &Path) -> Result<String> {
 }
 
 #[test]
-fn up_look_around_and_down() -> Result<()> {
+fn readme_commands_start_inspect_and_stop_a_cluster() -> Result<()> {
     let scripts = Scripts::new()?;
     let printed = scripts.ok("up.sh")?;
     contains(&printed, "the example is at http://localhost:30080")?;

@@ -1,5 +1,5 @@
-//! A change of the cluster's CA from its first step to its last, on nodes: one that is there, and one that is off meanwhile.
-//! Needs root.
+//! Tests a rotation of the cluster's CA from its first step to its last, with one node that is online and one that is off meanwhile. Needs
+//! root.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tests::{
     Kubectl, Machine, Network, WEB, across_nodes, contains, eventually, ready_nodes, token, xebec,
 };
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const NODES: [&str; 2] = ["worker-1", "worker-2"];
 const CONTAINERS: &str = "get pods -l app=web --sort-by=.spec.nodeName -o jsonpath={.items[*].status.containerStatuses[0].containerID}";
@@ -61,14 +61,14 @@ fn nodes_follow_a_new_ca() -> Result<()> {
     Ok(())
 }
 
-/// What is beside the master's keys.
+/// Reads the file `name` in the master's directory of keys and certificates.
 fn of_master(master: &Machine, name: &str) -> Result<String> {
     let path = master.data_dir().join("server/tls").join(name);
     std::fs::read_to_string(&path).with_context(|| path.display().to_string())
 }
 
-/// Whether a node trusts what the master trusts, and has both its certificates from the new CA: the old one's word for that goes
-/// with them.
+/// Checks that a node trusts the same CAs as the master, and that both of its certificates come from the new CA and include the old CA's
+/// cross-signature.
 fn follows(master: &Machine, node: &Machine) -> Result<()> {
     let of_node =
         |name: &str| std::fs::read_to_string(node.data_dir().join("agent/pki").join(name));
@@ -80,7 +80,7 @@ fn follows(master: &Machine, node: &Machine) -> Result<()> {
     Ok(())
 }
 
-/// A new pod starts on the node that follows, and the API server reaches it there.
+/// Checks that a new pod starts on the node that follows the rotation, and that the API server reaches it there.
 fn works(kubectl: &Kubectl, name: &str) -> Result<()> {
     let node = format!(r#"--overrides={{"spec":{{"nodeName":"{}"}}}}"#, NODES[0]);
     let command = "sh -c 'echo started; exec sleep 1000'";
@@ -109,7 +109,7 @@ fn renews_its_lease(kubectl: &Kubectl) -> Result<()> {
     })
 }
 
-/// A node that has missed all of it says what to do, and a new token brings it back.
+/// Checks that a node that has missed the whole rotation says what to do, and that a new token brings it back.
 fn comes_back(master: &Machine, kubectl: &Kubectl, node: &mut Machine) -> Result<()> {
     node.spawn()?;
     let waiting = node.process.take().context("running")?;

@@ -80,14 +80,14 @@ pub(crate) fn await_backup(master: &Machine) -> Result<usize> {
     })
 }
 
-/// The test's objects, whole: with UIDs, resource versions and the data of Secrets.
+/// Returns the test's objects in full, with their UIDs, resource versions and the data of Secrets.
 fn objects(kubectl: &Kubectl) -> Result<String> {
     until("the objects are read", || {
         kubectl.run("get namespaces,secrets,configmaps -A -l drawn -o json")
     })
 }
 
-/// A namespace with a ConfigMap that owns a Secret.
+/// Creates a namespace with a ConfigMap that owns a Secret.
 fn write(kubectl: &Kubectl, namespace: &str, step: usize) -> Result<()> {
     let apply = |kind: &str, name: &str, mut object: Value| {
         (object["apiVersion"], object["kind"]) = ("v1".into(), kind.into());
@@ -106,7 +106,7 @@ fn write(kubectl: &Kubectl, namespace: &str, step: usize) -> Result<()> {
     apply("Secret", &format!("step-{step}"), secret).map(drop)
 }
 
-/// `BACKUP_SEED` chooses another order.
+/// `BACKUP_SEED` selects another random order.
 #[test]
 fn a_restore_to_a_random_moment_has_the_objects_of_that_moment() -> Result<()> {
     let mut random =
@@ -223,7 +223,7 @@ fn await_upload(s3: &[&str], folder: &Path) -> Result<()> {
     })
 }
 
-/// Prints the seconds that were lost. `BACKUP_WRITES` delays the loss until so many Secrets exist.
+/// The test prints how many seconds of writes were lost. `BACKUP_WRITES` delays the loss until that many Secrets exist.
 #[test]
 fn all_masters_are_destroyed_under_load_and_the_bucket_brings_them_back() -> Result<()> {
     let weed = cache().context("no home directory")?.join("s3/bin/weed");

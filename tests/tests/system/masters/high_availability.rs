@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use tests::{Host, Kubectl, Network, Process, binary, contains, eventually, kubectls, run};
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A host with a master and its data.
@@ -63,7 +63,7 @@ impl Master {
         Ok(Kubectl::new(program, self.kubeconfig()))
     }
 
-    /// `xebec` with this master's kubeconfig.
+    /// Runs `xebec` with this master's kubeconfig, and returns its output.
     fn xebec(&self, arguments: &[&str]) -> Result<String> {
         let kubeconfig = format!("--kubeconfig={}", self.kubeconfig().display());
         xebec(&[arguments, &[&kubeconfig]].concat())
@@ -84,7 +84,7 @@ fn xebec(arguments: &[&str]) -> Result<String> {
     run(Command::new(binary()?).args(arguments), "")?.ok()
 }
 
-/// What a server says that may not join: its last line.
+/// Starts a server whose join must be rejected, and returns the last line of its output.
 fn refused(host: &Host, name: &str, data_dir: &Path, flags: &[&str]) -> Result<String> {
     let mut command = server(host, name, data_dir)?;
     let output = run(command.arg("--log-level=error").args(flags), "")?;
@@ -103,7 +103,7 @@ fn join_flags(first: &Master) -> Result<Vec<String>> {
 }
 
 #[test]
-fn three_masters_outlive_each_other() -> Result<()> {
+fn three_masters_survive_the_loss_of_any_one() -> Result<()> {
     let network = Network::new()?;
     let first = Master::start(network.host(10)?, "master-1", &[])?;
     let stranger = network.host(40)?;
@@ -130,7 +130,7 @@ fn three_masters_outlive_each_other() -> Result<()> {
     removed_and_back(masters)
 }
 
-/// A rejected join reports the reason.
+/// Checks that each rejected join reports its reason.
 fn strangers(first: &Master, host: &Host) -> Result<()> {
     let directory = tempfile::tempdir()?;
     let to = format!("--join=https://{}:6443", first.host.address);
@@ -171,7 +171,7 @@ fn strangers(first: &Master, host: &Host) -> Result<()> {
     check(&other, "belongs to another cluster than the token")
 }
 
-/// What is written to one master is read from each at once, under one resourceVersion; a watch goes on at another one.
+/// Checks that a write to one master is read from each at once with the same resourceVersion, and that a watch resumes on another master.
 fn same_answers(masters: &[Master; 3]) -> Result<()> {
     let version = "-o=jsonpath={.metadata.resourceVersion}";
     for (number, master) in masters.iter().enumerate() {
@@ -197,7 +197,7 @@ fn same_answers(masters: &[Master; 3]) -> Result<()> {
     Ok(())
 }
 
-/// Every master reads and writes Secrets, whichever changed their key.
+/// Checks that every master reads and writes Secrets, regardless of which master rotated their encryption key.
 fn one_key(masters: &[Master; 3]) -> Result<()> {
     let data = "-o=jsonpath={.data.k}";
     for (number, master) in masters.iter().enumerate() {
@@ -225,7 +225,7 @@ fn voters(master: &Master, wanted: usize) -> Result<String> {
     })
 }
 
-/// Waits until the Service `kubernetes` leads to those masters and no others.
+/// Waits until the endpoints of the Service `kubernetes` are exactly the `living` masters.
 fn told(masters: &[Master; 3], living: &[usize]) -> Result<()> {
     let wanted: Vec<String> = living
         .iter()
@@ -245,7 +245,7 @@ fn told(masters: &[Master; 3], living: &[usize]) -> Result<()> {
     Ok(())
 }
 
-/// kill -9 of the master that leads: the others go on without it. Returns which it was.
+/// Kills the leading master with SIGKILL, checks that the others continue without it, and returns its index.
 fn lose_the_leader(masters: &mut [Master; 3]) -> Result<usize> {
     let list = voters(&masters[0], 3)?;
     let line = list.lines().find(|line| line.contains(" leader "));
@@ -277,7 +277,7 @@ fn lose_the_leader(masters: &mut [Master; 3]) -> Result<usize> {
     Ok(leader)
 }
 
-/// A master that is removed ends and says so; wiped, it joins again under its old name.
+/// Checks that a removed master exits and says why, and that after a wipe it joins again under its old name.
 fn removed_and_back(masters: [Master; 3]) -> Result<()> {
     let [first, second, mut third] = masters;
     first.xebec(&["member", "remove", "master-3"])?;
@@ -300,7 +300,8 @@ fn removed_and_back(masters: [Master; 3]) -> Result<()> {
     majority_lost(first, second, third)
 }
 
-/// Two of three are lost for good: the data of the last one becomes a cluster of one, which the others cannot disturb.
+/// Checks that after two of three masters are lost for good, the last one's data becomes a single-member cluster that the others cannot
+/// disturb.
 fn majority_lost(first: Master, second: Master, third: Master) -> Result<()> {
     let mut third = third;
     third.process.take().context("running")?.kill()?;
@@ -367,8 +368,8 @@ fn a_snapshot_and_the_server_token_bring_a_lost_cluster_back() -> Result<()> {
     voters(&lost, 1).map(drop)
 }
 
-/// A change of the CA and of the service-account key while everything runs, with a master that is down meanwhile: what was
-/// good stays good until the change is finished, and only the new one is good then.
+/// Rotates the CA and the service-account key while everything runs, with one master down meanwhile. The old credentials stay valid until
+/// the rotation is finished, and only the new ones are valid afterwards.
 #[test]
 fn a_new_ca_and_key_reach_every_master_and_break_nothing() -> Result<()> {
     let network = Network::new()?;
@@ -425,7 +426,7 @@ fn a_new_ca_and_key_reach_every_master_and_break_nothing() -> Result<()> {
     masters[1].kubectl()?.run("get namespaces").map(drop)
 }
 
-/// Whom a token stands for at this master.
+/// Returns the user as which this master authenticates `token`.
 fn who(master: &Master, token: &str) -> Result<String> {
     let ca = master.directory.path().join("server/tls/ca.crt");
     let (ca, address) = (ca.display(), master.host.address);
@@ -435,7 +436,8 @@ fn who(master: &Master, token: &str) -> Result<String> {
     ))
 }
 
-/// Finishes the changes of CA and key; `old` names the kubeconfig of before, and the tokens are the old and the new one.
+/// Finishes the rotations of the CA and the key, and checks that only the new credentials are valid. `old` names the earlier kubeconfig,
+/// and `tokens` are the old and the new token.
 fn only_the_new_ones_are_good(masters: &[&Master], old: &str, tokens: [&str; 2]) -> Result<()> {
     for what in ["rotate-ca", "rotate-service-account-key"] {
         masters[0].xebec(&["certificate", what, "--finish"])?;
@@ -464,7 +466,7 @@ fn only_the_new_ones_are_good(masters: &[&Master], old: &str, tokens: [&str; 2])
     })
 }
 
-/// As one tries it first: all on one machine, each with ports of its own.
+/// Runs all masters on one machine, each with its own ports, as in a first experiment.
 #[test]
 fn masters_may_share_an_address() -> Result<()> {
     let network = Network::new()?;

@@ -60,7 +60,7 @@ fn old_cluster() -> Result<(StoreProcess, Etcdctl)> {
 }
 
 #[test]
-fn objects_and_credentials_move() -> Result<()> {
+fn import_moves_objects_and_credentials() -> Result<()> {
     let (etcd, _) = old_cluster()?;
     let mut cluster = Cluster::control_plane()?;
     cluster.stop()?;
@@ -89,7 +89,7 @@ fn objects_and_credentials_move() -> Result<()> {
 }
 
 #[test]
-fn a_rejection_names_its_cause_and_leaves_nothing() -> Result<()> {
+fn rejected_import_names_its_cause_and_leaves_no_files() -> Result<()> {
     let (etcd, etcdctl) = old_cluster()?;
     let check = |before: &str, source: &str, expect: &str| {
         let output = shell(

@@ -9,10 +9,10 @@ use tests::{
     run, token,
 };
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// What an agent says that cannot join: its last line.
+/// Starts an agent whose join must be rejected, and returns the last line of its output.
 fn refused(host: &Host, server: &str, token: &str) -> Result<String> {
     let directory = tempfile::tempdir()?;
     // One that is let in would go on for ever.
@@ -56,7 +56,7 @@ fn workers_join_with_a_token() -> Result<()> {
     strangers(&kubeconfig, &network.host(12)?, &server, secret)
 }
 
-/// The master gets the address after it has made its certificate, as if a load balancer or a DNS name led to it.
+/// The master gets the address after it has created its certificate, as if a load balancer or a DNS name pointed to it.
 #[test]
 fn machines_join_at_an_address_that_no_certificate_names() -> Result<()> {
     let network = Network::new()?;
@@ -102,7 +102,7 @@ fn machines_join_at_an_address_that_no_certificate_names() -> Result<()> {
     .map(drop)
 }
 
-/// A worker that was killed goes on without a token and without touching its containers; its certificates are the cluster's.
+/// Checks that a killed worker restarts without a token and without touching its containers, and that its certificates are the cluster's.
 fn comes_back(kubectl: &Kubectl, worker: &mut Machine, server: &str) -> Result<()> {
     let requests = kubectl.run("get csr")?;
     contains(&requests, "kubernetes.io/kubelet-serving")?;
@@ -129,7 +129,7 @@ fn comes_back(kubectl: &Kubectl, worker: &mut Machine, server: &str) -> Result<(
     Ok(())
 }
 
-/// A rejected join reports the reason.
+/// Checks that each rejected join reports its reason.
 fn strangers(kubeconfig: &Path, host: &Host, server: &str, good: &str) -> Result<()> {
     let (hash, bootstrap) = good.split_once("::").context("a token")?;
     let wrong_cluster = format!("K10{}::{bootstrap}", "0".repeat(64));

@@ -1,5 +1,5 @@
-//! What `kubeadm join` asks of a cluster and how it believes the responses, done by hand with curl and openssl: from a token
-//! and the hash of a public key to a node's certificate. kubeadm itself is not needed.
+//! Performs the requests and verifications of `kubeadm join` by hand with curl and openssl, from a token and the hash of a public key to a
+//! node's certificate. kubeadm itself is not needed.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,14 +12,14 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use serde_json::{Value, json};
 use tests::{Cluster, contains, eventually, run, token};
 
-/// What a machine with two busy cores may take for anything in here.
+/// The timeout for any step of these tests on a machine with two busy cores.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const NODE: &str = "joined-by-hand";
 const INFO: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
 const SYSTEM_MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 
-/// A machine that is to become a node: all that it was told, and an empty directory.
+/// A machine that is to become a node: the join parameters that it was given, and an empty directory.
 struct Joining {
     server: String,
     id: String,
@@ -43,7 +43,7 @@ impl Joining {
         })
     }
 
-    /// The response's code and body to a request that curl makes with these flags.
+    /// Sends a request with curl and these flags, and returns the response's code and body.
     fn ask(&self, flags: &[&str], path: &str) -> Result<(u16, Value)> {
         let mut command = Command::new("curl");
         command
@@ -87,7 +87,7 @@ impl Joining {
         self.directory.path().join(name)
     }
 
-    /// The kubeconfig in `cluster-info`, once it is signed with the token. Nobody is trusted before.
+    /// Returns the kubeconfig in `cluster-info` once it is signed with the token. No CA is trusted before that.
     fn discover(&self) -> Result<String> {
         let map = eventually("cluster-info is signed", WAIT_TIMEOUT, || {
             let map = self.get(&["--insecure"], INFO)?;
@@ -123,7 +123,7 @@ impl Joining {
         map["data"][format!("jws-kubeconfig-{}", self.id)].as_str()
     }
 
-    /// Believes the kubeconfig's CA if its key is the pinned one, and asks again, trusting that CA alone.
+    /// Trusts the kubeconfig's CA if its key is the pinned one, and repeats the request with that CA alone.
     fn trust(&self, kubeconfig: &str) -> Result<()> {
         let ca = field(kubeconfig, "certificate-authority-data")?;
         std::fs::write(self.path("ca.crt"), STANDARD.decode(ca)?)?;
@@ -137,7 +137,7 @@ impl Joining {
         Ok(())
     }
 
-    /// The certificate of a new node, by a request that is approved and signed for whoever has a token.
+    /// Obtains a new node's certificate through a request that is approved and signed for any holder of a token.
     fn certificate(&self, flags: &[&str]) -> Result<()> {
         let subject = format!("/O=system:nodes/CN=system:node:{NODE}");
         self.openssl(
@@ -174,7 +174,7 @@ fn field<'a>(yaml: &'a str, name: &str) -> Result<&'a str> {
 }
 
 #[test]
-fn a_token_and_the_hash_of_a_key_are_all_that_kubeadm_needs() -> Result<()> {
+fn token_and_ca_key_hash_are_enough_for_a_kubeadm_join() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let joining = Joining::told(&cluster)?;
     let kubeconfig = joining.discover()?;
@@ -190,7 +190,7 @@ fn a_token_and_the_hash_of_a_key_are_all_that_kubeadm_needs() -> Result<()> {
     little_else(&joining, &flags)
 }
 
-/// The ConfigMaps by which kubeadm configures the kubelet; it goes on without that of kube-proxy.
+/// Checks the ConfigMaps from which kubeadm configures the kubelet. kubeadm continues without the one for kube-proxy.
 fn settings(joining: &Joining, flags: &[&str]) -> Result<()> {
     let text = |name: &str, key: &str| -> Result<String> {
         let map = joining.get(flags, &format!("{SYSTEM_MAPS}/{name}"))?;
@@ -230,7 +230,7 @@ fn settings(joining: &Joining, flags: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// With its certificate the node makes its Node object, and reads the settings again as kubelets do at an upgrade.
+/// Checks that the node can create its Node object with its certificate, and read the settings again as kubelets do during an upgrade.
 fn as_node(joining: &Joining, cluster: &Cluster) -> Result<()> {
     let flags = [
         "--cacert", "ca.crt", "--cert", "node.crt", "--key", "node.key",
@@ -242,7 +242,7 @@ fn as_node(joining: &Joining, cluster: &Cluster) -> Result<()> {
     contains(&cluster.kubectl()?.run("get nodes")?, NODE)
 }
 
-/// A token is good for joining and nothing else, and no other text is good for that.
+/// Checks that a token allows joining and nothing else, and that no other text is accepted as a token.
 fn little_else(joining: &Joining, flags: &[&str]) -> Result<()> {
     let check = |flags: &[&str], path: &str, wanted: u16| {
         let (code, response) = joining.ask(flags, path)?;

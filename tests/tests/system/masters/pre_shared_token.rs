@@ -9,7 +9,7 @@ use tests::{
     Machine, Network, Output, binary, contains, eventually, ready_nodes, run, token, xebec,
 };
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const TOKEN: &str = "a \"long\" token: with $igns & spaces";
 const AGENT_TOKEN: &str = "weak";
@@ -70,7 +70,7 @@ fn restore(snapshot: &Path, into: &Path, token: &str) -> Result<Output> {
 }
 
 #[test]
-fn machines_start_before_the_first_master() -> Result<()> {
+fn machines_with_a_pre_shared_token_can_start_before_the_first_master() -> Result<()> {
     let network = Network::new()?;
     let host = network.host(10)?;
     let [join, server] =

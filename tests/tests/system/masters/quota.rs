@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use tests::{Cluster, contains, eventually, run};
 
 #[test]
-fn writes_resume_when_objects_are_deleted() -> Result<()> {
+fn writes_resume_after_the_quota_alarm_once_objects_are_deleted() -> Result<()> {
     let cluster = Cluster::control_plane_and(&["--quota-backend-bytes=5000000"])?;
     let kubectl = cluster.kubectl()?;
     let mut random = std::process::Command::new("sh");

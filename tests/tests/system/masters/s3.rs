@@ -13,7 +13,7 @@ use tests::{
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// With the bucket `backups`, over HTTPS. Its other ports are the defaults, which are free in a sandbox.
+/// Starts SeaweedFS over HTTPS with the bucket `backups`. Its other ports are the defaults, which are free in a sandbox.
 pub fn seaweed(weed: &Path, folder: &Path, port: u16) -> Result<Process> {
     let identity = json!({"name": "a", "credentials": [{"accessKey": "access", "secretKey": "secret"}], "actions": ["Admin"]});
     std::fs::write(

@@ -43,7 +43,7 @@ fn start(master: &mut Machine) -> Result<()> {
     })
 }
 
-/// The output of a command on that machine, with single spaces.
+/// Runs a command on that machine, and returns its output with runs of spaces collapsed.
 fn on(master: &Machine, arguments: &str) -> Result<String> {
     let mut command = master.host.command(binary()?);
     command
@@ -110,7 +110,7 @@ fn neither_a_replacement_nor_a_restore_changes_a_setting() -> Result<()> {
 }
 
 #[test]
-fn a_copy_leaves_the_original_alone_until_it_is_promoted() -> Result<()> {
+fn restored_copy_leaves_the_original_cluster_alone_until_it_is_promoted() -> Result<()> {
     let network = Network::new()?;
     let mut original = prepare(&network, 11, "original", "")?;
     let [a, b, c, _] = original.host.address.octets();

@@ -9,7 +9,7 @@ use tests::{Cluster, binary, contains, eventually, run, xebec};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// With a root key that was changed just before, and no restart since.
+/// The root key is rotated just before the snapshot, with no restart in between.
 #[test]
 fn a_lost_cluster_comes_back_from_a_scheduled_snapshot() -> Result<()> {
     let kept = tempfile::tempdir()?;

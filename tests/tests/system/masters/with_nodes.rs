@@ -7,7 +7,7 @@ use tests::{
     Host, Kubectl, Machine, Network, WEB, across_nodes, contains, eventually, ready_nodes, token,
 };
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 const NAMES: [&str; 3] = ["master-1", "master-2", "master-3"];
 const CONTAINERS: &str = "get pods -l app=web --sort-by=.spec.nodeName -o jsonpath={.items[*].status.containerStatuses[0].containerID}";
@@ -18,7 +18,7 @@ fn start(host: Host, name: &str, join: &[String]) -> Result<Machine> {
 }
 
 #[test]
-fn masters_that_run_pods_outlive_each_other() -> Result<()> {
+fn masters_that_run_pods_survive_the_loss_of_any_one() -> Result<()> {
     let network = Network::new()?;
     let mut first = start(network.host(10)?, NAMES[0], &[])?;
     let kubectl = first.kubectl()?;
@@ -67,7 +67,7 @@ fn masters_that_run_pods_outlive_each_other() -> Result<()> {
     Ok(())
 }
 
-/// Pods answer each other while a master with its agent is gone: its containers go on as well.
+/// Checks that pods still reach each other while a master and its agent are down. That master's containers keep running too.
 fn others_serve(kubectl: &Kubectl) -> Result<()> {
     let pod = kubectl.run("get pods -l app=web --field-selector=spec.nodeName=master-3 -o name")?;
     let mut answers = String::new();
@@ -78,7 +78,7 @@ fn others_serve(kubectl: &Kubectl) -> Result<()> {
     nodes.try_for_each(|node| contains(&answers, &format!("on {node}")))
 }
 
-/// Each of these masters knows what the nodes use.
+/// Checks that each of these masters reports the nodes' resource usage.
 fn resource_metrics(masters: &[&Kubectl], nodes: &[&str]) -> Result<()> {
     for kubectl in masters {
         eventually("all nodes were measured", WAIT_TIMEOUT, || {
@@ -94,7 +94,7 @@ fn resource_metrics(masters: &[&Kubectl], nodes: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// An agent knows more masters than the one that it was told of, also when it starts.
+/// An agent remembers other masters than the one that it was configured with, even across a restart.
 #[test]
 fn an_agent_starts_while_its_master_is_down() -> Result<()> {
     let network = Network::new()?;

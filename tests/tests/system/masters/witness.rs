@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use tests::free_port;
 use tests::{Cluster, Process, binary, contains, eventually, run, token, xebec};
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// "confidential" in base64.
 const SECRET: &str = "Y29uZmlkZW50aWFs";
@@ -102,7 +102,7 @@ fn write(master: &Cluster, kind: &str, name: &str, value: &str) -> Result<()> {
     })
 }
 
-/// Waits until `xebec status` has these words in a row.
+/// Waits until the output of `xebec status` contains these consecutive words.
 fn status_shows(master: &Cluster, words: &str) -> Result<()> {
     eventually(words, WAIT_TIMEOUT, || {
         let mut status = Command::new(binary()?);
@@ -244,7 +244,7 @@ fn has_no_secrets(witness: &Witness, master: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Without a token; the second start shows that the masters accept the new one.
+/// Checks that the witness renews its certificate without a token. A second start shows that the masters accept the new certificate.
 fn renews_its_certificate(witness: &Witness) -> Result<Process> {
     let before = fs::read(witness.file("peer.pem"))?;
     let process = witness.start(&[])?;

@@ -1,4 +1,4 @@
-//! Three masters and a node, with workloads that make every part count something.
+//! Three masters and a node, with workloads that make every component produce metrics.
 
 use std::process::Command;
 
@@ -9,7 +9,7 @@ use super::prometheus::Access;
 use super::{data, shipped, until};
 
 pub struct Monitored {
-    /// The first one led when all had joined.
+    /// The masters. The first one was the leader when all had joined.
     pub masters: Vec<Machine>,
     pub node: Machine,
     pub access: Access,
@@ -82,7 +82,7 @@ impl Monitored {
         })
     }
 
-    /// The status code and the body. An empty token is none.
+    /// Sends a GET to a machine, and returns the status code and the body. An empty `token` sends no credentials.
     pub fn get(
         &self,
         machine: &Machine,

@@ -8,7 +8,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use tests::{Process, cache, free_port, from_conda, run};
 
-/// conda-forge's: Debian's cannot discover targets in Kubernetes. Without it the test counts as skipped.
+/// Returns the path of conda-forge's Prometheus, because Debian's cannot discover targets in Kubernetes. Without it the test counts as
+/// skipped.
 pub fn installed() -> Option<PathBuf> {
     let found = from_conda().map(|folder| folder.join("bin/prometheus"));
     if found.is_none() {
@@ -44,7 +45,7 @@ pub fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// How Prometheus gets in.
+/// The credentials with which Prometheus accesses the cluster.
 pub struct Access {
     pub kubeconfig: PathBuf,
     pub ca: PathBuf,

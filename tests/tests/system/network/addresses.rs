@@ -10,7 +10,7 @@ use tests::{
     Kubectl, Machine, Network, WEB, binary, contains, eventually, ready_nodes, run, token,
 };
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 fn beside(machine: &Machine, last: u8) -> Ipv4Addr {
@@ -18,7 +18,7 @@ fn beside(machine: &Machine, last: u8) -> Ipv4Addr {
     Ipv4Addr::new(a, b, c, last)
 }
 
-/// A master without a node that is given the flags at its second start.
+/// Starts a master without a node, and restarts it with the given flags.
 fn first_master(network: &Network, flags: impl Fn(&Machine) -> Vec<String>) -> Result<Machine> {
     let alone = ["--disable-agent".to_owned()];
     let mut master = Machine::start(network.host(10)?, "server", "master-10", &alone)?;
@@ -62,7 +62,7 @@ fn connect(address: Ipv4Addr, port: u16) -> std::io::Result<TcpStream> {
 }
 
 #[test]
-fn kubectl_goes_on_at_the_masters_address() -> Result<()> {
+fn kubectl_keeps_working_through_the_masters_virtual_ip() -> Result<()> {
     let (network, directory) = (Network::new()?, tempfile::tempdir()?);
     let kubeconfig = directory.path().join("kubeconfig");
     let mut first = first_master(&network, |master| {
@@ -129,7 +129,7 @@ fn kubectl_goes_on_at_the_masters_address() -> Result<()> {
 }
 
 #[test]
-fn a_wrong_address_for_the_masters_is_refused() -> Result<()> {
+fn invalid_virtual_ip_for_the_masters_is_rejected() -> Result<()> {
     let network = Network::new()?;
     let host = network.host(10)?;
     let [a, b, c, _] = host.address.octets();
@@ -176,7 +176,7 @@ fn served_by(address: Ipv4Addr) -> Result<usize> {
 }
 
 #[test]
-fn a_client_goes_on_at_a_pool_address_also_without_a_master() -> Result<()> {
+fn client_keeps_being_served_at_a_pool_address_even_without_a_master() -> Result<()> {
     let network = Network::new()?;
     let mut master = first_master(&network, |master| {
         vec![format!("--load-balancer-pool={0}-{0}", beside(master, 200))]
@@ -250,9 +250,9 @@ fn a_client_goes_on_at_a_pool_address_also_without_a_master() -> Result<()> {
     moves_from("power-loss", third)
 }
 
-/// The only node, so that no other takes the address if a busy machine delays the standby process.
+/// The test has only one node, so that no other node takes over the address if a busy machine delays the standby process.
 #[test]
-fn a_pool_address_is_served_while_its_agent_is_dead_and_ends_with_xebec_halt() -> Result<()> {
+fn pool_address_is_served_while_the_agent_is_dead_and_released_by_xebec_halt() -> Result<()> {
     let network = Network::new()?;
     let address = network.address(200);
     let pool = [format!("--load-balancer-pool={address}-{address}")];

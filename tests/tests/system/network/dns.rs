@@ -1,11 +1,11 @@
-//! The cluster DNS follows `coredns-custom` and `--resolv-conf`, and gives way to a `kube-dns` with a selector. Needs root.
+//! Tests that the cluster DNS follows `coredns-custom` and `--resolv-conf`, and yields to a `kube-dns` Service with a selector. Needs root.
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use tests::{Machine, Network, Process, contains, eventually, ready_nodes, run};
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 const CUSTOM: &str = r#"
@@ -24,7 +24,7 @@ data:
   names.override: rewrite name api.example kubernetes.default.svc.cluster.local
 "#;
 
-/// Every name has the address 192.0.2.9.
+/// A test DNS server that resolves every name to 192.0.2.9.
 const RESOLVER: &str = "
 import socket
 s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -61,7 +61,7 @@ fn dns_process(machine: &Machine) -> Result<String> {
 }
 
 #[test]
-fn own_names_resolve_also_without_a_master() -> Result<()> {
+fn custom_dns_names_resolve_even_without_a_master() -> Result<()> {
     let (network, files) = (Network::new()?, tempfile::tempdir()?);
     let (first, second) = (network.host(10)?, network.host(11)?);
     let resolv_conf = files.path().join("resolv.conf");

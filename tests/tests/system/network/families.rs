@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use tests::{Host, Kubectl, Machine, Network, contains, eventually, ready_nodes, run, token};
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Starts a master or a node that has to find its addresses itself.
@@ -35,7 +35,7 @@ fn restart_with(master: &mut Machine, former: &str, flags: &[&str]) -> Result<()
     master.upgrade(tests::binary()?)
 }
 
-/// A pod that serves its name, and a Service of that name with every family that the cluster has.
+/// Creates a pod that serves its own name, and a Service of that name with every IP family that the cluster has.
 fn serve(kubectl: &Kubectl, name: &str, node: &str) -> Result<()> {
     let objects = format!(
         "

@@ -8,7 +8,7 @@ use tests::{
     Machine, Network, Ufw, binary, cache, contains, eventually, firewall_commands, ready_nodes, run,
 };
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn preflight(machine: &Machine) -> Result<String> {
@@ -17,8 +17,8 @@ fn preflight(machine: &Machine) -> Result<String> {
 }
 
 #[test]
-fn pods_reach_the_api_behind_the_manuals_ufw_rules_and_a_check_notices_when_they_do_not()
--> Result<()> {
+fn pods_reach_the_api_with_the_manuals_ufw_rules_and_a_check_detects_when_they_cannot() -> Result<()>
+{
     let network = Network::new()?;
     let mut master = Machine::start(network.host(10)?, "server", "master", &[])?;
     let kubectl = master.kubectl()?;
@@ -61,7 +61,7 @@ fn pods_reach_the_api_behind_the_manuals_ufw_rules_and_a_check_notices_when_they
     })
 }
 
-/// Starts the firewalld below `$1` with a bus and a configuration of its own, and defines `firewall-cmd` for it.
+/// A script that starts the firewalld below `$1` with its own bus and configuration, and defines `firewall-cmd` for it.
 const FIREWALLD: &str = r#"root=$1
     for folder in run var/log etc/firewalld/zones; do mount -t tmpfs -o X-mount.mkdir tmpfs "$root/$folder"; done
     mount -t proc proc "$root/proc"; mount --bind /dev "$root/dev"

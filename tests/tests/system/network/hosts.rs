@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tests::{Kubectl, Machine, Network, binary, contains, eventually, ready_nodes, run, token};
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 const SINK: &str = r#"
@@ -43,7 +43,8 @@ const CLOUD: &str = "ip saddr 10.42.0.0/16 drop;";
 const UNDO: &str = "nft add table inet host; nft delete table inet host; ip link del other || true
     for chain in INPUT FORWARD; do iptables -P $chain ACCEPT; iptables -F $chain; done";
 
-/// A name, the rules of the switch, and a script for both hosts. Plain routes work up to the stateful firewall.
+/// The networks on which pods must work, each as a name, the rules of the switch, and a script for both hosts. Plain routes work for all
+/// rows before the stateful firewall.
 const WORKING: [(&str, &str, &str); 6] = [
 ("a plain LAN", "", ""),
 ("Docker's firewall", "", "iptables -P FORWARD DROP"),
@@ -55,7 +56,7 @@ const WORKING: [(&str, &str, &str); 6] = [
 ("a cloud's subnet with a silent MTU of 1400", "ip saddr 10.42.0.0/16 drop; udp dport 8472 ip length 1401-1500 drop;", ""),
 ];
 
-/// The same, with what a check must say.
+/// The networks that break pod traffic, each as the message that a check must give, the rules of the switch, and a script for both hosts.
 const NAMED: [(&str, &str, &str); 4] = [
     (
         "the chain `inet host c` drops forwarded packets",
@@ -79,7 +80,7 @@ const NAMED: [(&str, &str, &str); 4] = [
     ),
 ];
 
-/// The test is the switch, and a client whose firewall drops ICMP.
+/// Two nodes on a network. The test process acts as the switch, and as a client whose firewall drops ICMP.
 struct Site {
     nodes: [Machine; 2],
     kubectl: Kubectl,
@@ -184,7 +185,7 @@ fn a_large_upload_arrives_on_every_network() -> Result<()> {
 }
 
 #[test]
-fn what_breaks_the_pod_network_is_named() -> Result<()> {
+fn health_check_names_what_breaks_the_pod_network() -> Result<()> {
     let mut site = Site::start()?;
     contains(&site.preflight()?, "ok       network")?;
     for (cause, switch, hosts) in NAMED {

@@ -11,7 +11,7 @@ use tests::{
     Host, Kubectl, Machine, Network, Process, cache, contains, eventually, ready_nodes, run,
 };
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 const ALL_OFF: [&str; 4] = [
     "--network-backend=none",
@@ -39,7 +39,7 @@ metadata: {name: web}
 spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}
 "#;
 
-/// With the program of the host, which is linked statically.
+/// The manifest of CoreDNS, which runs the host's statically linked program.
 const COREDNS: &str = r#"
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -86,7 +86,7 @@ fn sh(host: &Host, script: &str) -> Result<String> {
     run(host.command("sh").args(["-c", script]), "")?.ok()
 }
 
-/// As a provider's DaemonSet does it. The sandbox has both directories to itself.
+/// Installs the CNI plugins and their configuration as a provider's DaemonSet does. The sandbox has both directories to itself.
 fn install_cni() -> Result<()> {
     let mut installed = ["/usr/lib/cni", "/usr/libexec/cni"].into_iter();
     let plugins = installed.find(|dir| Path::new(dir).is_dir());
@@ -104,7 +104,7 @@ fn install_cni() -> Result<()> {
 }
 
 #[test]
-fn pods_services_and_names_work_with_the_parts_of_others() -> Result<()> {
+fn pods_services_and_dns_work_with_third_party_cni_kube_proxy_and_coredns() -> Result<()> {
     let network = Network::new()?;
     let host = network.host(10)?;
     let advertise = format!("--advertise-address={}", host.address);

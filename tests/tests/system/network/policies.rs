@@ -172,7 +172,8 @@ fn the_command_explains(kubectl: &Kubectl, db: &str) -> Result<()> {
 }
 
 #[test]
-fn only_nodes_get_pods_without_specs_and_only_while_a_policy_exists() -> Result<()> {
+fn policy_stream_sends_pods_without_specs_only_to_nodes_and_only_while_a_policy_exists()
+-> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     for user in [

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use tests::{Machine, Network, WEB, contains, eventually, ready_nodes, run};
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const FURTHER: &str = "
 apiVersion: networking.k8s.io/v1
@@ -20,7 +20,7 @@ spec: {clusterIP: 10.44.0.80, selector: {app: web}, ports: [{port: 80, targetPor
 ";
 
 #[test]
-fn a_further_range_is_routed_and_masqueraded_until_it_is_deleted() -> Result<()> {
+fn additional_service_cidr_is_routed_and_masqueraded_until_it_is_deleted() -> Result<()> {
     let network = Network::new()?;
     let mut master = Machine::start(network.host(10)?, "server", "master", &[])?;
     let kubectl = master.kubectl()?;

@@ -1,4 +1,4 @@
-//! What a node does for pods that run already, and for those who ask it directly: real containers, the real kubectl. Needs root.
+//! Tests of how a node treats running pods and direct requests to its agent, with real containers and the real kubectl. Needs root.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -8,9 +8,9 @@ use anyhow::{Context, Result, ensure};
 use rcgen::{CertificateParams, KeyPair};
 use tests::{Cluster, Kubectl, contains, eventually, free_port, run};
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
-/// A network namespace of somebody else's.
+/// The name of a network namespace that does not belong to Xebec.
 const OTHER: &str = "xebec-test-other";
 
 fn sleeper(kubectl: &Kubectl, name: &str, resources: &str) -> Result<()> {
@@ -25,7 +25,7 @@ fn sleeper(kubectl: &Kubectl, name: &str, resources: &str) -> Result<()> {
     Ok(())
 }
 
-/// A program whose failure is an error.
+/// Runs a command line and returns its output. A failure of the program is an error.
 fn command(line: &str) -> Result<String> {
     let mut words = line.split(' ');
     let mut command = Command::new(words.next().context("a program")?);
@@ -49,7 +49,7 @@ fn gone(kubectl: &Kubectl, pod: &str) -> Result<()> {
 }
 
 #[test]
-fn a_pod_that_does_not_stop_says_so_and_ends_all_the_same() -> Result<()> {
+fn pod_whose_teardown_fails_reports_it_and_is_eventually_removed() -> Result<()> {
     let cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
     let before = namespaces()?;
@@ -76,7 +76,7 @@ fn a_pod_that_does_not_stop_says_so_and_ends_all_the_same() -> Result<()> {
     Ok(())
 }
 
-/// Pods that ask for more than usual. All but one name their node themselves, which keeps the scheduler out.
+/// Pods with unusual demands. All but one set their node name themselves, which bypasses the scheduler.
 const DEMANDING: &str = r#"
 apiVersion: node.k8s.io/v1
 kind: RuntimeClass
@@ -143,7 +143,7 @@ spec:
 "#;
 
 #[test]
-fn the_node_checks_what_it_is_asked_to_run() -> Result<()> {
+fn node_rejects_pods_that_fail_its_admission_checks() -> Result<()> {
     let cluster = Cluster::with_node_and(&["--allowed-unsafe-sysctls=net.core.somaxconn"])?;
     let kubectl = cluster.kubectl()?;
     kubectl.run_with("apply -f -", DEMANDING)?;
@@ -188,7 +188,7 @@ fn the_node_checks_what_it_is_asked_to_run() -> Result<()> {
     })
 }
 
-/// The ports without accounts tell what they are there for, and nothing else.
+/// Checks that the agent's unauthenticated ports serve only the paths that they exist for.
 fn open_ports(ip: &str, read_only: u16, cadvisor: u16) -> Result<()> {
     for (port, path, expect) in [
         (read_only, "/pods", "200"),
@@ -207,7 +207,7 @@ fn open_ports(ip: &str, read_only: u16, cadvisor: u16) -> Result<()> {
     Ok(())
 }
 
-/// The status that the agent answers a request with.
+/// Sends a request to the agent, and returns the HTTP status of its response.
 fn status(address: &str, path: &str, arguments: &[&str]) -> Result<String> {
     let mut command = Command::new("curl");
     command.args(["-sk", "-o", "/dev/null", "-w", "%{http_code}"]);
@@ -217,7 +217,7 @@ fn status(address: &str, path: &str, arguments: &[&str]) -> Result<String> {
     run(&mut command, "")?.ok()
 }
 
-/// Accounts with one subresource of `nodes`, on the node's own port.
+/// Accounts that may access one subresource of `nodes` send requests to the node's own port.
 #[test]
 fn the_agent_delegates_authorization_to_the_cluster() -> Result<()> {
     let (read_only, cadvisor) = (free_port()?, free_port()?);
@@ -298,7 +298,7 @@ spec:
   volumes: [{name: files, image: {reference: 'xebec-example:2', pullPolicy: Never}}]
 "#;
 
-/// Nobody writes to it or runs it; it outlives its image and a killed agent, and goes with its pod.
+/// An image volume is read-only and not executable. It survives the removal of its image and a killed agent, and is removed with its pod.
 #[test]
 fn an_image_can_be_a_volume() -> Result<()> {
     let mut cluster = Cluster::with_node()?;

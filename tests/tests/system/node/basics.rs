@@ -1,4 +1,4 @@
-//! The whole road: real containers behind a Service, driven by the real kubectl. Needs root.
+//! End-to-end tests: real containers behind a Service, driven by the real kubectl. Needs root.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -16,7 +16,7 @@ use kube::Api;
 use tests::{Cluster, Kubectl, eventually, repository, websocket_messages};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Pods of the example become Ready within this on a busy machine.
+/// The timeout for the example's pods to become Ready on a busy machine.
 const ROLLOUT: Duration = Duration::from_secs(90);
 
 fn example(kubectl: &Kubectl) -> Result<()> {
@@ -130,7 +130,8 @@ fn look_inside(kubectl: &Kubectl, pod: &str) -> Result<()> {
     Ok(())
 }
 
-/// The command ends while its output is still on the way, and kubectl sends a ping after that.
+/// Checks that a slow reader gets all of a command's output. The command ends while its output is still in transit, and kubectl sends a
+/// ping after that.
 fn slow_readers_get_everything(kubectl: &Kubectl, pod: &str) -> Result<()> {
     let start = |(websockets, bytes): (&str, usize)| {
         let mut command = kubectl.command(&format!("exec {pod} -- head -c {bytes} /dev/zero"));
@@ -153,7 +154,7 @@ fn slow_readers_get_everything(kubectl: &Kubectl, pod: &str) -> Result<()> {
     Ok(())
 }
 
-/// `exec` and logs in every WebSocket protocol that is older than kubectl's.
+/// Checks `exec` and logs in every WebSocket protocol that is older than kubectl's.
 async fn older_clients(cluster: &Cluster, running: &str, ended: String) -> Result<()> {
     let client = cluster.client().await?;
     let pods = "/api/v1/namespaces/default/pods";
@@ -204,7 +205,7 @@ async fn older_clients(cluster: &Cluster, running: &str, ended: String) -> Resul
     Ok(())
 }
 
-/// A port of a pod over the channels of a WebSocket, as client libraries forward it.
+/// Checks port forwarding to a pod over the channels of a WebSocket, as client libraries do it.
 async fn forwarded_port(cluster: &Cluster, pod: &str) -> Result<()> {
     let pods = Api::<Pod>::default_namespaced(cluster.client().await?);
     let mut forwarder = pods.portforward(pod, &[8080]).await?;
@@ -216,8 +217,8 @@ async fn forwarded_port(cluster: &Cluster, pod: &str) -> Result<()> {
     Ok(())
 }
 
-/// A rolling update under constant requests, then back: not one request fails. Services go by iptables here, and by nftables in all
-/// other tests.
+/// No request fails during a rolling update and its rollback under constant load. Services use iptables in this test, and nftables in all
+/// others.
 #[test]
 fn a_rolling_update_loses_no_request() -> Result<()> {
     let cluster = Cluster::with_node_and(&["--proxy-mode=iptables"])?;
@@ -248,9 +249,9 @@ fn a_rolling_update_loses_no_request() -> Result<()> {
     Ok(())
 }
 
-/// kill -9 of everything but the containers: they keep running, and nothing is forgotten.
+/// After `kill -9` of everything but the containers, the containers keep running and no state is lost.
 #[test]
-fn containers_survive_the_server() -> Result<()> {
+fn containers_keep_running_when_the_server_is_killed() -> Result<()> {
     let mut cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
     example(&kubectl)?;
@@ -274,9 +275,9 @@ fn containers_survive_the_server() -> Result<()> {
     })
 }
 
-/// Drain is honest about budgets, and uncordon lets pods come back.
+/// A drain respects PodDisruptionBudgets, and an uncordon lets pods come back.
 #[test]
-fn drain_and_uncordon() -> Result<()> {
+fn drain_respects_disruption_budgets_and_uncordon_lets_pods_return() -> Result<()> {
     let cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
     example(&kubectl)?;

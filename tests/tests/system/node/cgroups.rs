@@ -63,7 +63,7 @@ fn cpus_of(kubectl: &Kubectl, pod: &str) -> Result<Vec<u32>> {
 }
 
 #[test]
-fn pods_get_what_is_not_reserved_and_lifted_limits_come_back() -> Result<()> {
+fn pods_get_the_unreserved_resources_and_removed_cgroup_limits_are_restored() -> Result<()> {
     let mut cluster = Cluster::with_node_and(&[
         "--system-reserved=memory=100Mi",
         "--kube-reserved=memory=200Mi",
@@ -97,7 +97,7 @@ fn pods_get_what_is_not_reserved_and_lifted_limits_come_back() -> Result<()> {
     })
 }
 
-/// `meanwhile` runs before the agent is killed.
+/// Checks that exclusive CPU assignments survive a crash of the agent. `meanwhile` runs before the agent is killed.
 fn exclusive_cpus_outlast_a_crash(
     cluster: &mut Cluster,
     meanwhile: impl FnOnce() -> Result<()>,

@@ -10,7 +10,7 @@ use tests::{Cluster, Kubectl, Process, containerd_1_7, contains, eventually};
 use xebec_proto::podresources::pod_resources_lister_client::PodResourcesListerClient;
 use xebec_proto::podresources::{ContainerResources, GetPodResourcesRequest};
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const PROGRAM: &str = env!("CARGO_BIN_EXE_device-driver");
 const RESOURCE: &str = "example.com/widget";
@@ -63,7 +63,7 @@ impl Node {
         self.driver.take().context("a driver")?.kill()
     }
 
-    /// Kills the agent, and starts it with a checkpoint that cannot be read.
+    /// Kills the agent, and restarts it with the file `checkpoint` made unreadable.
     fn restart_without(&mut self, checkpoint: &str) -> Result<()> {
         self.cluster.kill()?;
         let path = self.cluster.data_dir().join("agent").join(checkpoint);
@@ -106,7 +106,7 @@ impl Node {
         self.until("the object is taken", apply).map(drop)
     }
 
-    /// The names that the pod's container was given, once it runs and can read the devices.
+    /// Returns the names of the devices that the pod's container was given, once it runs and can read them.
     fn devices_of(&self, pod: &str) -> Result<String> {
         self.until(&format!("{pod} has its devices"), || {
             let log = self.kubectl.run(&format!("logs {pod} -c app"))?;

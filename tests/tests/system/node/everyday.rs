@@ -1,4 +1,4 @@
-//! What people do all day with real pods, with every kubectl of the machine. Needs root.
+//! Tests everyday kubectl commands on real pods, with every kubectl of the machine. Needs root.
 
 use std::process::Command;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tests::{Background, Cluster, Kubectl, contains, eventually, kubectls, repository};
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 const COUNTER: &str = r#"
@@ -28,7 +28,7 @@ fn example() -> String {
 }
 
 #[test]
-fn every_kubectl_does_its_daily_work() -> Result<()> {
+fn everyday_commands_work_with_every_kubectl_version() -> Result<()> {
     let cluster = Cluster::with_node()?;
     for program in kubectls() {
         let kubectl = Kubectl::new(program, cluster.kubeconfig());
@@ -60,7 +60,7 @@ fn day(kubectl: &Kubectl) -> Result<()> {
     })
 }
 
-/// The tables and texts that people read.
+/// Checks the tables and descriptions that kubectl prints for users.
 fn looks(kubectl: &Kubectl) -> Result<()> {
     contains(
         &kubectl.run("get nodes -o wide")?,
@@ -107,7 +107,7 @@ fn follow(kubectl: &Kubectl) -> Result<()> {
     kubectl.run("delete pod counter").map(drop)
 }
 
-/// `exec -it`, as a person at a terminal runs it.
+/// Checks `exec -it` as a user runs it at a terminal.
 fn terminal(kubectl: &Kubectl) -> Result<()> {
     // The size comes after the start, as a message of its own.
     let inside = "until stty size | grep \"24 80\"; do sleep 0.1; done; test -t 0 && test -t 1 && echo a terminal";
@@ -130,7 +130,7 @@ fn terminal(kubectl: &Kubectl) -> Result<()> {
     contains(&printed, "a terminal")
 }
 
-/// `edit` with an editor that changes one number.
+/// Checks `kubectl edit` with an editor that changes one number.
 fn edit(kubectl: &Kubectl) -> Result<()> {
     let mut command = kubectl.command("edit deployment hello");
     command.env("KUBE_EDITOR", "sed -i 's/^  replicas: 3$/  replicas: 2/'");
@@ -168,7 +168,7 @@ fn watch(kubectl: &Kubectl) -> Result<()> {
         .map(drop)
 }
 
-/// Labels and annotations of nodes and pods, and a node that takes no pods for a while.
+/// Checks labelling and annotating nodes and pods, and making a node unschedulable for a while.
 fn mark(kubectl: &Kubectl) -> Result<()> {
     kubectl.run("label node node-1 disk=fast --overwrite")?;
     contains(

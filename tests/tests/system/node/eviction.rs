@@ -1,4 +1,5 @@
-//! Eviction and preemption on a master whose pods have 400 MiB together. Full disks: `recovery::full_disks`, and `chaos`.
+//! Tests of eviction and preemption on a master whose pods may use 400 MiB in total. Full disks are tested in `recovery::full_disks` and
+//! `chaos`.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use tests::{Kubectl, Machine, Network, binary, contains, eventually, ready_nodes
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The container stays after its script. `spec` adds to the pod.
+/// Starts a pod whose container runs `script` and then keeps running. `spec` adds fields to the pod's spec.
 fn start(kubectl: &Kubectl, name: &str, script: &str, resources: Value, spec: Value) -> Result<()> {
     let mut pod =
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec});

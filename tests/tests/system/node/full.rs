@@ -1,4 +1,4 @@
-//! A node whose pods name more objects than one connection to a master has streams. Needs root.
+//! Tests a node whose pods reference more objects than one connection to a master has streams. Needs root.
 
 use std::time::Duration;
 
@@ -6,10 +6,10 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use tests::{Kubectl, Machine, Network, binary, contains, eventually, ready_nodes, token};
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const PODS: usize = 4;
-/// Of ConfigMaps and of Secrets: 400 watches in all.
+/// The number of ConfigMaps, and of Secrets, that each pod uses. That makes 400 watches in all.
 const OBJECTS_PER_POD: usize = 50;
 
 /// A pod with its own ConfigMaps and Secrets, each of which is a file below `/objects`.
@@ -41,7 +41,7 @@ fn pod_with_objects(pod: usize) -> Vec<Value> {
     items
 }
 
-/// The Lease is renewed, and the change of an object reaches each pod.
+/// Checks that the node's Lease is renewed, and that the change of an object reaches each pod.
 fn node_follows(kubectl: &Kubectl, value: &str) -> Result<()> {
     let renewed =
         || kubectl.run("get lease worker -n kube-node-lease -o jsonpath={.spec.renewTime}");

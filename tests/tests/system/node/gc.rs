@@ -52,7 +52,7 @@ fn import(cluster: &Cluster, name: &str, is_pulled: bool) -> Result<()> {
 }
 
 #[test]
-fn a_full_disk_loses_only_images_that_can_be_pulled_again() -> Result<()> {
+fn image_gc_on_a_full_disk_removes_only_images_that_can_be_pulled_again() -> Result<()> {
     let mut cluster = Cluster::with_node_and(&["--minimum-image-ttl-duration=0s"])?;
     cluster.stop()?;
     let data_dir = cluster.data_dir().to_owned();

@@ -7,12 +7,12 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use tests::{Kubectl, Machine, Network, binary, contains, eventually, ready_nodes, run, token};
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// Where the application writes. The sandbox has a `/var/log` of its own.
+/// The directory to which the test application writes. The sandbox has a `/var/log` of its own.
 const OUT: &str = "/var/log/site";
 
-/// Waits for a new report in which the application has its objects, reaches the database by both names, and is kept from the port
+/// Waits for a new report that shows that the application has its objects, reaches the database by both names, and cannot reach the port
 /// that the policy denies. Returns the database's row.
 fn application_works(greeting: &str) -> Result<String> {
     let report = Path::new(OUT).join("app");

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 use tests::{Cluster, Kubectl, contains, eventually};
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn shows(kubectl: &Kubectl, fields: &str, expected: &str) -> Result<()> {
@@ -18,7 +18,7 @@ fn shows(kubectl: &Kubectl, fields: &str, expected: &str) -> Result<()> {
 }
 
 #[test]
-fn all_containers_restart_and_a_whole_pod_is_resized() -> Result<()> {
+fn all_containers_restart_together_and_pod_level_resources_are_resized() -> Result<()> {
     let cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
     let container = |name: &str, script: &str| {

@@ -1,5 +1,5 @@
-//! Connections that the API server makes for others: `pods/proxy`, `services/proxy` and `nodes/proxy` to a server on a host
-//! of its own, and none to the API server's own machine. Needs root.
+//! Tests the connections that the API server proxies for clients: `pods/proxy`, `services/proxy` and `nodes/proxy` reach a server on a
+//! separate host, and never the API server's own machine. Needs root.
 
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
@@ -17,7 +17,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 
-/// Echoes every request, with and without TLS.
+/// A test server that echoes every request, with and without TLS.
 const SERVER: &str = r#"
 import http.server, json, ssl, sys, threading
 class Echo(http.server.BaseHTTPRequestHandler):
@@ -59,7 +59,7 @@ serve(8080, None)
 serve(8443, context)
 "#;
 
-/// The server, under a certificate that nobody trusts.
+/// Starts the echo server with a certificate that nobody trusts.
 fn serve(host: &Host, directory: &Path) -> Result<Process> {
     let pair = rcgen::generate_simple_self_signed(vec!["nobody.example".into()])?;
     let (certificate, key) = (directory.join("web.crt"), directory.join("web.key"));
@@ -94,7 +94,7 @@ impl Caller {
         self.call(request, &patch.to_string()).await
     }
 
-    /// The rejection's code and message.
+    /// Requests `path`, which must be rejected, and returns the rejection's code and message.
     async fn refused(&self, path: &str) -> Result<(u16, String)> {
         match self.get(path).await {
             Ok(response) => anyhow::bail!("{path}: {response}"),

@@ -29,7 +29,7 @@ fn write_script(path: &Path, text: &str) -> Result<()> {
     )?)
 }
 
-/// `xebec ctr`.
+/// Runs `xebec ctr` with these arguments, and returns its output.
 fn ctr(cluster: &Cluster, arguments: &str) -> Result<String> {
     let mut command = Command::new(binary()?);
     command.args(["ctr", "--data-dir"]).arg(cluster.data_dir());
@@ -59,7 +59,7 @@ fn running(kubectl: &Kubectl, name: &str) -> Result<String> {
     })
 }
 
-/// Waits until what `get` returns is right.
+/// Waits until the text that `get` returns satisfies `holds`.
 fn until(what: &str, get: impl Fn() -> Result<String>, holds: impl Fn(&str) -> bool) -> Result<()> {
     eventually(what, WAIT_TIMEOUT, || {
         let text = get()?;
@@ -68,7 +68,7 @@ fn until(what: &str, get: impl Fn() -> Result<String>, holds: impl Fn(&str) -> b
     })
 }
 
-/// The agent's checks, whether they pass or not.
+/// Returns the output of the agent's health checks, whether or not they pass.
 fn health(kubectl: &Kubectl) -> Result<String> {
     let output = kubectl.try_run("get --raw /api/v1/nodes/node-1/proxy/healthz", "")?;
     Ok(output.stdout + &output.stderr)

@@ -1,4 +1,4 @@
-//! A node with `--self-fence` that is cut off: its replaceable pods end before others run in their place. Needs root.
+//! Tests that a cut-off node with `--self-fence` stops its replaceable pods before their replacements run. Needs root.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,10 +7,11 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use tests::{Machine, Network, contains, eventually, ready_nodes, token};
 
-/// A node that is not heard of for 50 s is lost; what it fences is given up 40 s later.
+/// The timeout of this test's waits. A node counts as lost after 50 s without a heartbeat, and the pods that it fences are given up 40 s
+/// later.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(200);
 
-/// Its pods write where they run to a file that all nodes share, again and again, until they end.
+/// Returns a workload whose pods keep appending their node's name to a file that all nodes share, until they stop.
 fn workload(kind: &str, name: &str, beats: &Path) -> Value {
     let labels = json!({"app": name});
     let container = json!({
@@ -40,7 +41,7 @@ fn workload(kind: &str, name: &str, beats: &Path) -> Value {
     object
 }
 
-/// The nodes that wrote, in their order, each as often as another one wrote in between.
+/// Returns the nodes that wrote to the workload's file, in order, with consecutive repeats collapsed.
 fn order(beats: &Path, name: &str) -> Result<Vec<String>> {
     let printed = std::fs::read_to_string(beats.join(name))?;
     let mut nodes: Vec<String> = printed.lines().map(str::to_owned).collect();
@@ -54,7 +55,7 @@ fn beat(beats: &Path, name: &str, node: &str) -> Result<usize> {
 }
 
 #[test]
-fn a_node_that_is_cut_off_ends_its_pods_before_others_run_in_their_place() -> Result<()> {
+fn cut_off_node_stops_its_pods_before_their_replacements_run() -> Result<()> {
     let network = Network::new()?;
     let directory = tempfile::tempdir()?;
     let beats = directory.path();

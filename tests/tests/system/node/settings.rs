@@ -56,7 +56,7 @@ fn logs_are_rotated(kubectl: &Kubectl, pod: &str) -> Result<()> {
     })
 }
 
-/// `status` is a container's `/proc/PID/status`.
+/// Checks that a container inherits no process attributes from the agent. `status` is the container's `/proc/PID/status`.
 fn inherits_nothing_from_the_agent(status: &str) -> Result<()> {
     let own = std::fs::read_to_string("/proc/self/status")?;
     let inherited = ["THP_enabled:", "NoNewPrivs:"];
@@ -66,7 +66,7 @@ fn inherits_nothing_from_the_agent(status: &str) -> Result<()> {
 }
 
 #[test]
-fn settings_take_effect_and_volumes_stay_found() -> Result<()> {
+fn node_settings_take_effect_and_volumes_are_still_found_after_a_change() -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let (file, disk) = (scratch.path().join("k.yaml"), scratch.path().join("disk"));
     std::fs::write(&file, KUBELET_CONFIG)?;

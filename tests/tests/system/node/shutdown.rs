@@ -1,4 +1,4 @@
-//! The stop of a master's service: pods go on at a restart, and stop in order when the system is stopping. Needs root.
+//! Tests stopping a master's service: pods keep running through a restart, and stop in order when the system shuts down. Needs root.
 //!
 //! A script stands in for `systemctl`. `tests/vm` has the real systemd, and logind.
 
@@ -15,7 +15,7 @@ use tests::{
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// It logs its start, its `preStop` hook, and its end a second after SIGTERM.
+/// Returns a pod that logs its start, its `preStop` hook, and its exit a second after SIGTERM.
 fn pod(name: &str, log: &Path) -> Value {
     let say = |what: &str| format!("echo {name}-{what} >>/log/order");
     let (start, end) = (say("start"), say("end"));

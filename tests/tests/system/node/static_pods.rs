@@ -6,11 +6,11 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use tests::{Kubectl, Machine, Network, contains, eventually, ready_nodes, run, token};
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const MIRROR: &str = "web-worker";
 
-/// The pod notes in a file of the host when it starts and when it has ended.
+/// Returns the manifest of a static pod that records its start and its end in the host file `notes`.
 fn manifest(notes: &Path, version: &str) -> String {
     let notes = notes.display();
     format!(

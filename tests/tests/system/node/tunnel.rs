@@ -1,5 +1,5 @@
-//! Masters that run no node reach what runs on nodes through the connections that the agents keep to them: here a node that
-//! nobody can connect to from outside. Needs root.
+//! Tests that masters without a node reach workloads through the tunnels that the agents open to them, using a node that accepts no
+//! connections from outside. Needs root.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -10,11 +10,11 @@ use tests::{
     Background, Host, Kubectl, Machine, Network, WEB, contains, eventually, ready_nodes, run, token,
 };
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
-/// As behind a router that translates addresses: connections begin inside only.
+/// The nftables rules that allow only outgoing connections, as behind a NAT router.
 const CLOSED: &str = "add table inet outside
 add chain inet outside in { type filter hook input priority 0; }
 add chain inet outside through { type filter hook forward priority -10; }
@@ -22,7 +22,7 @@ add rule inet outside in iifname eth0 ct state new drop
 add rule inet outside through iifname eth0 ct state new drop
 ";
 
-/// A web server on the host's network, beside one that it does not speak of.
+/// A host-network pod with one web server on a declared port, and another on a port that it does not declare.
 const ON_HOST: &str = r#"
 apiVersion: v1
 kind: Pod
@@ -45,7 +45,7 @@ fn master(host: Host, name: &str, flags: &[String]) -> Result<Machine> {
 }
 
 #[test]
-fn masters_without_a_node_reach_one_that_nobody_can_connect_to() -> Result<()> {
+fn masters_without_a_node_reach_a_node_that_accepts_no_connections() -> Result<()> {
     let network = Network::new()?;
     let mut first = master(network.host(10)?, "master-1", &[])?;
     let kubectl = first.kubectl()?;
@@ -129,7 +129,7 @@ fn everything_is_reached(kubectl: &Kubectl, pod: &str) -> Result<()> {
     contains(&response, "on worker")
 }
 
-/// A port of the node that no pod speaks of is not connected, and a node reaches nobody's pods.
+/// Checks that the proxy does not connect to a node port that no pod declares, and that a node's credentials give no access to pods.
 fn only_what_runs_there(kubectl: &Kubectl, worker: &Machine) -> Result<()> {
     let refused = kubectl.fail("get --raw /api/v1/nodes/worker:8090/proxy/", "")?;
     contains(&refused, "belongs to no pod of the node")?;

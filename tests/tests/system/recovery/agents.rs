@@ -1,4 +1,4 @@
-//! Agents start without a master, and a node is one machine.
+//! Tests that agents start without a master, and that a Node name belongs to only one machine.
 
 use std::process::Command;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tests::{Kubectl, Machine, Network, binary, contains, eventually, ready_nodes, run, token};
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(90);
 const NAME: &str = "worker";
 const TAKEN: &str = "the Node \"worker\" belongs to another machine";
@@ -105,7 +105,7 @@ fn is_refused(mut machine: Machine) -> Result<()> {
 }
 
 #[test]
-fn a_node_is_one_machine() -> Result<()> {
+fn only_one_of_two_machines_with_the_same_node_name_joins() -> Result<()> {
     let cluster = Cluster::start()?;
     let (mut winner, mut loser) = (cluster.agent(11)?, cluster.agent(12)?);
     eventually("one of two gives up", TIMEOUT, || {
@@ -169,7 +169,7 @@ fn an_agent_waits_for_its_master() -> Result<()> {
     follows_its_address(&cluster, &mut agent)
 }
 
-/// The network comes late, and later with another address.
+/// Checks that an agent copes with a network that comes up late, and later has another address.
 fn follows_its_address(cluster: &Cluster, agent: &mut Machine) -> Result<()> {
     agent.kill()?;
     agent
@@ -199,7 +199,7 @@ fn follows_its_address(cluster: &Cluster, agent: &mut Machine) -> Result<()> {
     Ok(())
 }
 
-/// Without a container runtime: the Node is registered all the same, and says what is missing.
+/// The test has no container runtime: the Node is registered anyway, and reports what is missing.
 #[test]
 fn a_node_that_a_restore_lost_registers_again() -> Result<()> {
     let mut cluster = Cluster::start()?;

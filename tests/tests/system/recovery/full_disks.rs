@@ -14,7 +14,7 @@ use tests::{
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const OUT_OF_SPACE: &str = "the store is out of space";
 
-/// It takes every byte that becomes free, for as long as it runs. As a critical pod it is not evicted.
+/// A pod that takes every byte that becomes free, for as long as it runs. As a critical pod it is not evicted.
 const HOG: &str = r#"
 apiVersion: apps/v1
 kind: Deployment
@@ -42,7 +42,7 @@ struct SmallMaster {
 
 struct Disk {
     path: PathBuf,
-    /// Holds the image, and the master's log.
+    /// A temporary directory outside the small disk, which holds its image and the master's log.
     _outside: tempfile::TempDir,
 }
 
@@ -144,7 +144,7 @@ fn a_master_evicts_the_pod_that_fills_its_disk_and_no_other() -> Result<()> {
 }
 
 #[test]
-fn one_full_master_of_three_leaves_the_endpoints_and_comes_back() -> Result<()> {
+fn master_with_a_full_disk_leaves_the_api_endpoints_and_comes_back() -> Result<()> {
     let network = Network::new()?;
     let mut flags = vec!["--disable-agent".to_owned()];
     // The founder leads.
@@ -187,7 +187,7 @@ fn one_full_master_of_three_leaves_the_endpoints_and_comes_back() -> Result<()> 
 }
 
 #[test]
-fn the_alarm_that_0_2_left_on_a_full_disk_goes() -> Result<()> {
+fn alarm_that_version_0_2_raised_on_a_full_disk_is_cleared() -> Result<()> {
     upgrade_on_a_full_disk(RELEASES[1])
 }
 

@@ -1,4 +1,5 @@
-//! Two faults that lose acknowledged writes: the alarm, the way to get them back, and the reset that would lose them in silence.
+//! Tests two combined faults that lose acknowledged writes: the alarm, the procedure that recovers the writes, and the reset that would
+//! lose them silently.
 
 use std::process::Command;
 

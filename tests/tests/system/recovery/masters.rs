@@ -1,4 +1,4 @@
-//! Masters whose clocks and addresses change, and what their health says.
+//! Tests masters whose clocks and addresses change, and what their health checks report.
 
 use std::os::unix::fs::symlink;
 use std::process::Command;
@@ -48,7 +48,7 @@ fn ip(host: &Host, arguments: &str) -> Result<()> {
 }
 
 #[test]
-fn a_master_without_a_quorum_says_so_in_every_way() -> Result<()> {
+fn master_without_a_quorum_reports_it_through_every_interface() -> Result<()> {
     let network = Network::new()?;
     let mut flags = vec!["--disable-agent".to_owned()];
     let mut first = Machine::start(network.host(11)?, "server", "first", &flags)?;
@@ -106,7 +106,7 @@ fn a_master_without_a_quorum_says_so_in_every_way() -> Result<()> {
 }
 
 #[test]
-fn a_first_master_reports_its_lost_store_and_founds_no_second_cluster() -> Result<()> {
+fn first_master_reports_its_lost_store_and_creates_no_second_cluster() -> Result<()> {
     let network = Network::new()?;
     let mut flags = vec!["--disable-agent".to_owned()];
     let mut first = Machine::start(network.host(11)?, "server", "first", &flags)?;
@@ -132,7 +132,7 @@ fn a_first_master_reports_its_lost_store_and_founds_no_second_cluster() -> Resul
 }
 
 #[test]
-fn a_first_master_with_a_virtual_address_waits_for_the_carrier() -> Result<()> {
+fn first_master_with_a_virtual_ip_waits_for_the_link_carrier() -> Result<()> {
     let network = Network::new()?;
     let host = network.host(11)?;
     ip(&host, "link add late type veth peer name switch")?;
@@ -200,9 +200,9 @@ fn wrong_clock(clock: &Preload, days: i64) -> Result<Vec<(String, String)>> {
     Ok(environment)
 }
 
-/// kubectl has the right time throughout.
+/// kubectl keeps the correct time throughout, while the master's clock jumps.
 #[test]
-fn certificates_are_valid_after_every_step_of_the_clock() -> Result<()> {
+fn certificates_are_valid_after_every_clock_jump() -> Result<()> {
     let network = Network::new()?;
     for (number, at_first_start) in [(11, -800), (12, 800)] {
         let directory = tempfile::tempdir()?;

@@ -1,4 +1,4 @@
-//! Routes, devices, rules and the cluster DNS are put right when others undo them.
+//! Tests that routes, devices, rules and the cluster DNS are restored when other programs undo them.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tests::{
     token,
 };
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 const CLIENT: &str = r#"
@@ -40,7 +40,7 @@ fn dns_processes(machine: &Machine) -> Result<Vec<String>> {
     Ok(found.stdout.lines().map(str::to_owned).collect())
 }
 
-/// Waits until there is one DNS process, another than `former`, and the agent is healthy.
+/// Waits until the machine has exactly one DNS process, which is not `former`, and the agent is healthy.
 fn replaced(machine: &Machine, former: &str) -> Result<String> {
     eventually("another DNS process serves", TIMEOUT, || {
         let found = dns_processes(machine)?;
@@ -54,7 +54,7 @@ fn replaced(machine: &Machine, former: &str) -> Result<String> {
     })
 }
 
-/// Waits for twenty more look-ups of the client; none may ever have failed.
+/// Waits for twenty more DNS lookups by the client, and checks that none has ever failed.
 fn lookups_go_on(kubectl: &Kubectl) -> Result<()> {
     let logs = || eventually("logs", TIMEOUT, || kubectl.run("logs client"));
     let before = logs()?.lines().count();

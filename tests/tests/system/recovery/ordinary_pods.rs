@@ -1,4 +1,4 @@
-//! Pods as charts write them, each of which a node must start or refuse in Kubernetes' words. One node runs them all at once.
+//! Tests pods as Helm charts write them. A node must start each, or reject it with Kubernetes' own message. One node runs them all at once.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use tests::{Kubectl, Machine, Network, contains, eventually, ready_nodes};
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const IMAGE: &str = "xebec-example:1";
 const TITLE: &str = "สวัสดี नमस्ते ❤️";
@@ -38,7 +38,7 @@ fn pod(name: &str, script: &str, container: Value, spec: Value) -> Value {
     pod
 }
 
-/// Pods that end well, and what each one prints.
+/// Returns the pods that complete successfully, each with its expected output.
 fn finishing(new_directory: &str) -> Vec<(Value, String)> {
     let at = |path: &str| json!({"volumeMounts": [{"name": "v", "mountPath": path}]});
     let nested = pod(

@@ -10,7 +10,7 @@ use tests::{
     xebec,
 };
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 const DATABASE: &str = "
@@ -61,7 +61,7 @@ pub(super) fn on(machine: &Machine, arguments: &[&str]) -> Result<String> {
     Ok(run(&mut command, "")?.ok()?.trim().to_owned())
 }
 
-/// Writes something; the revision of that.
+/// Writes an object called `name`, and returns the revision of that write.
 pub(super) fn write(kubectl: &Kubectl, name: &str) -> Result<u64> {
     let create = format!("create configmap {name} -o jsonpath={{.metadata.resourceVersion}}");
     Ok(kubectl.run(&create)?.parse()?)
@@ -81,7 +81,7 @@ fn stops_for_good(master: &mut Machine) -> Result<()> {
 }
 
 #[test]
-fn masters_that_are_left_out_stop_until_they_rejoin() -> Result<()> {
+fn masters_left_out_of_a_restore_stop_until_they_rejoin() -> Result<()> {
     let network = Network::new()?;
     let mut first = master(network.host(11)?, "master-1", &[])?;
     let join = [
@@ -150,7 +150,7 @@ fn masters_that_are_left_out_stop_until_they_rejoin() -> Result<()> {
     write(&third.kubectl()?, "at-last").map(drop)
 }
 
-/// Follows `docs/volumes.md` on a node, whose process stands for its service.
+/// Runs the procedures of `docs/volumes.md` on a node, whose process stands in for its service.
 struct Volumes {
     node: Machine,
     kubectl: Kubectl,

@@ -10,7 +10,7 @@ use tests::{Kubectl, Machine, Network, binary, eventually, ready_nodes, run};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// A master with a node. It finds a copy of containerd first, and reads its environment from the file `env` beside that.
+/// A master with a node. It finds a copy of containerd first on its path, and reads its environment from the file `env` beside that copy.
 struct Node {
     machine: Machine,
     kubectl: Kubectl,
@@ -58,7 +58,7 @@ impl Node {
         names.iter().try_for_each(|name| self.runs(name, 0))
     }
 
-    /// Waits until the pod's container runs, after so many restarts.
+    /// Waits until the pod's container is running and has restarted `restarts` times.
     fn runs(&self, pod: &str, restarts: u32) -> Result<()> {
         eventually(&format!("{pod} runs"), WAIT_TIMEOUT, || {
             let count = self.status(pod, "restartCount")?;
@@ -120,7 +120,7 @@ fn shell(line: &str) -> Result<String> {
 }
 
 #[test]
-fn no_exit_is_missed_while_containerd_is_replaced() -> Result<()> {
+fn no_container_exit_is_missed_while_containerd_is_replaced() -> Result<()> {
     let mut node = Node::start()?;
     node.run_pods(&["stays", "exits", "removed", "shimless"])?;
     let programs = node.programs.path().display().to_string();
@@ -170,7 +170,7 @@ fn an_interrupted_exec_fails(node: &Node) -> Result<()> {
     })
 }
 
-/// The files are damaged as a power cut leaves them that comes before the agent has synced the disk.
+/// The test damages the files as a power cut would that comes before the agent has synced the disk.
 #[test]
 fn a_power_cut_leaves_no_damaged_image_and_no_lease() -> Result<()> {
     let mut node = Node::start()?;

@@ -18,14 +18,14 @@ use super::site::{DATABASE_ADDRESS, ECHO_ADDRESS, MACHINES, Site};
 use super::{TIMEOUT, gitops};
 
 const PAUSE: Duration = Duration::from_secs(1);
-/// A response that takes longer is a failure.
+/// The timeout after which a missing response counts as a failure.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 enum Response {
     Served,
-    /// By the pod on this machine, where the client must stay.
+    /// The request was served by the pod on this machine, with which the client must stay.
     ServedOn(String),
-    /// Something that was acknowledged is missing.
+    /// Data that had been acknowledged is missing.
     Lost(String),
 }
 
@@ -188,7 +188,7 @@ impl Drop for Clients {
 }
 
 #[test]
-fn a_move_or_failure_depends_on_the_former_server_and_a_loss_on_nothing() {
+fn client_move_or_failure_is_attributed_to_its_former_server_and_data_loss_to_nothing() {
     let mut record = Record::new("client", &[Part::Network]);
     let on = |name: &str| Ok(Response::ServedOn(name.to_owned()));
     let (failed, lost) = (anyhow::anyhow!("reset"), Response::Lost("a row".to_owned()));

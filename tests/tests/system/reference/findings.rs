@@ -31,7 +31,7 @@ impl Part {
 pub struct Incident {
     pub subject: String,
     pub what: String,
-    /// The interruption of any of these explains it. Nothing explains lost data.
+    /// The parts whose interruption explains this incident. Nothing explains lost data.
     pub depends_on: Vec<Part>,
 }
 

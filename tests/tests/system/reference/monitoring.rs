@@ -1,4 +1,4 @@
-//! Prometheus with Xebec's alerts, Alertmanager and node-exporter. They are asked through the API's proxy.
+//! Prometheus with Xebec's alerts, Alertmanager and node-exporter, all queried through the API's proxy.
 
 use std::collections::BTreeSet;
 
@@ -10,11 +10,11 @@ use super::programs::{apply, manifest};
 use super::site::{MACHINES, MASTERS, Site};
 use super::state::items;
 
-/// Four jobs scrape the masters, and four the nodes.
+/// The expected number of scrape targets: four jobs scrape the masters, and four scrape the nodes.
 const TARGETS: usize = 4 * MASTERS.len() + 4 * MACHINES.len();
-/// It always fires, and so shows that alerts reach Alertmanager.
+/// The alert that always fires, and so shows that alerts reach Alertmanager.
 const WATCHDOG: &str = "Watchdog";
-/// The steps do change the leader more often than this alert allows.
+/// An alert that is expected to fire, because the steps change the leader more often than it allows.
 const EXPECTED: &str = "XebecFrequentLeaderChanges";
 
 pub fn install(site: &Site) -> Result<()> {

@@ -36,7 +36,7 @@ impl Programs {
         })
     }
 
-    /// Argo CD and Helm deploy a change, and the monitoring finds nothing wrong.
+    /// Checks that the programs still work: Argo CD and Helm deploy a change, and the monitoring finds nothing wrong.
     pub fn work(&mut self, site: &Site) -> Result<()> {
         self.revision += 1;
         self.repository.deploy(site, self.revision)?;
@@ -71,7 +71,7 @@ pub fn images(machine: &str, settings: &Settings) -> Result<Vec<PathBuf>> {
     Ok(own.chain(further(settings, "tar")?).collect())
 }
 
-/// The files of the further programs, in the order of their names.
+/// Returns the files of the additional programs that have this `extension`, sorted by name.
 fn further(settings: &Settings, extension: &str) -> Result<Vec<PathBuf>> {
     let Some(folder) = &settings.further_programs else {
         return Ok(Vec::new());
@@ -94,7 +94,7 @@ pub fn manifest(name: &str) -> Result<String> {
     Ok(std::fs::read_to_string(manifest_path(name))?)
 }
 
-/// Repeats until the CRDs and webhooks that the objects need are ready.
+/// Applies `objects`, and retries until the CRDs and webhooks that they need are ready.
 pub fn apply(site: &Site, objects: &str) -> Result<()> {
     eventually("the objects are applied", TIMEOUT, || {
         let applied = site.kubectl.run_with("apply --server-side -f -", objects);

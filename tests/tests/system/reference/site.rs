@@ -20,7 +20,7 @@ pub const WORKER: &str = "worker";
 pub const FULL: &str = "full";
 pub const MACHINES: [&str; 5] = [MASTERS[0], MASTERS[1], MASTERS[2], WORKER, FULL];
 
-/// The last bytes of addresses in the machines' network.
+/// The last bytes of the virtual and pool addresses in the machines' network.
 const API_VIP: u8 = 99;
 const POOL: [u8; 2] = [200, 219];
 pub const ECHO_ADDRESS: u8 = 210;
@@ -203,7 +203,7 @@ fn prepare(machine: &FreshMachine, name: &str, settings: &Settings) -> Result<()
     Ok(())
 }
 
-/// A node starts pods while it still imports large archives.
+/// Waits until a machine has imported its images, because a node starts pods while it is still importing large archives.
 fn wait_for_images(machine: &FreshMachine) -> Result<()> {
     let archives = fs::read_dir(machine.path(IMAGES))?.count();
     eventually("the images are imported", TIMEOUT, || {

@@ -10,7 +10,7 @@ use super::findings::{Incident, Part};
 
 #[derive(Debug)]
 pub struct State {
-    /// Since when each node is Ready.
+    /// The time since which each node has been Ready.
     nodes: BTreeMap<String, String>,
     pods: BTreeMap<String, Pod>,
 }
@@ -24,7 +24,7 @@ struct Pod {
 }
 
 impl State {
-    /// Fails unless every node and pod is ready, and every workload has its pods.
+    /// Returns the cluster's state. Fails unless every node and pod is ready, and every workload has its pods.
     pub fn settled(kubectl: &Kubectl) -> Result<Self> {
         let list = |path: &str| -> Result<Value> {
             let text = kubectl.run(&format!("get --request-timeout=20s --raw {path}"))?;

@@ -110,7 +110,7 @@ fn enable_firewall(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
-/// It stays down until Alertmanager knows, which is before its node would become NotReady.
+/// Kills the leading master. It stays down until Alertmanager reports it, which is before its node would become NotReady.
 fn kill_leader(site: &mut Site) -> Result<()> {
     let leader = site.leader()?;
     let (machine, service) = (&site.machines[leader], service(leader));

@@ -14,7 +14,7 @@ metadata: {name: home}
 spec: {ships: 3}
 "#;
 
-/// One in the version of yesterday.
+/// A Fleet in the older API version.
 const OLD: &str = r#"
 apiVersion: navy.example/v1alpha1
 kind: Fleet

@@ -1,4 +1,4 @@
-//! The operator of harbors, as people get it: by a chart that is installed, upgraded, rolled back and removed.
+//! The harbor operator, installed as users would: by a Helm chart that is installed, upgraded, rolled back and removed.
 
 use std::process::Command;
 
@@ -11,7 +11,7 @@ const BIG: &str = r#"{"apiVersion": "sea.example/v1", "kind": "Harbor", "metadat
 const REFUSED: &str =
     "admission webhook \"berths.sea.example\" denied the request: a harbor has at most 10 berths";
 
-/// `helm` with the chart's release. Everything it runs waits for what it has changed.
+/// Runs `helm` on the chart's release. Every command waits for the objects that it has changed.
 fn release(kubectl: &Kubectl, arguments: &[&str]) -> Result<String> {
     let directory = tempfile::tempdir()?;
     let mut command = Command::new(format!("{}/bin/helm", programs()?.1));
@@ -37,7 +37,7 @@ fn free(kubectl: &Kubectl, harbor: &str, berths: &str) -> Result<()> {
     })
 }
 
-/// Installed: the CRD, the hooks before and after, the webhook, and the operator.
+/// Installs the chart, and checks the CRD, the hooks before and after, the webhook, and the operator.
 pub fn works(kubectl: &Kubectl) -> Result<()> {
     let packages = python_clients("kopf")?;
     let values = format!("python={},packages={}", programs()?.0, packages.display());
@@ -61,7 +61,7 @@ pub fn works(kubectl: &Kubectl) -> Result<()> {
     )
 }
 
-/// Upgraded, rolled back and removed.
+/// Checks that the release can be upgraded, rolled back and removed.
 pub fn goes_on(kubectl: &Kubectl) -> Result<()> {
     let more = ["--reuse-values", "--set", "most=20", "--wait"];
     release(

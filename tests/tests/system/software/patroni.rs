@@ -7,7 +7,7 @@ use super::{WAIT_TIMEOUT, programs};
 
 const PATRONI: &str = include_str!("patroni.yaml");
 
-/// What PostgreSQL answers to the statement, asked by its Service from one of its pods.
+/// Runs an SQL statement through PostgreSQL's Service from one of its pods, and returns the result.
 fn ask(kubectl: &Kubectl, pod: &str, statement: &str) -> Result<String> {
     let psql = format!("{}/bin/psql", programs()?.1);
     let connection = "host=sql user=postgres password=helm dbname=postgres connect_timeout=5";
@@ -50,7 +50,8 @@ pub fn works(kubectl: &Kubectl) -> Result<()> {
     ask(kubectl, &leader, "insert into log values ($$cast off$$)").map(drop)
 }
 
-/// A lost master of Kubernetes costs no leadership; a lost leader of PostgreSQL hands it over with all data.
+/// Checks that the loss of a Kubernetes master causes no PostgreSQL failover, and that the loss of the PostgreSQL leader causes a failover
+/// with all data.
 pub fn goes_on(kubectl: &Kubectl) -> Result<()> {
     let first = streaming(kubectl)?;
     ask(kubectl, &first, "insert into log values ($$at sea$$)")?;

@@ -10,7 +10,7 @@ use super::{WAIT_TIMEOUT, programs};
 
 const PROMETHEUS: &str = include_str!("prometheus.yaml");
 
-/// Queries that dashboards are made of, and one that finds nothing if a series was there twice.
+/// Typical dashboard queries, and one query that has no result if a series is duplicated.
 const QUERIES: [&str; 7] = [
     "rate(apiserver_request_total{job=\"apiserver\"}[30s])",
     "kubelet_running_pods{job=\"nodes\"}",
@@ -28,7 +28,7 @@ pub fn works(kubectl: &Kubectl) -> Result<()> {
     reads_all(kubectl, 3)
 }
 
-/// It reads the same of those that are left.
+/// Checks that Prometheus still reads the same metrics from the remaining masters.
 pub fn goes_on(kubectl: &Kubectl) -> Result<()> {
     reads_all(kubectl, 2)
 }

@@ -1,4 +1,4 @@
-//! Backups through the command line: saved by `xebec snapshot` and by etcdctl, looked at, restored, served again.
+//! Tests of backups through the command line: they are saved by `xebec snapshot` and by etcdctl, inspected, restored, and served again.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -74,7 +74,7 @@ fn text(path: &Path) -> &str {
 }
 
 #[test]
-fn what_was_saved_is_served_again_by_a_new_cluster() -> Result<()> {
+fn saved_backup_is_served_again_by_a_new_cluster() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let store = Store::start(&dir.path().join("old"), &[])?;
     for n in 0..20 {
@@ -115,7 +115,7 @@ fn what_was_saved_is_served_again_by_a_new_cluster() -> Result<()> {
 }
 
 #[test]
-fn a_damaged_backup_is_refused_by_name() -> Result<()> {
+fn damaged_backup_is_rejected_with_a_clear_error() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let store = Store::start(&dir.path().join("old"), &[])?;
     store.ok("put k v")?;

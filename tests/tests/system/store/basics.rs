@@ -29,7 +29,7 @@ impl std::ops::Deref for Store {
 }
 
 #[test]
-fn keys_transactions_and_history() -> Result<()> {
+fn etcdctl_reads_and_writes_keys_transactions_and_history() -> Result<()> {
     let store = Store::start()?;
     store.check("put a 1", "", "OK\n")?;
     store.check("put b 2", "", "OK\n")?;
@@ -61,7 +61,7 @@ fn keys_transactions_and_history() -> Result<()> {
 }
 
 #[test]
-fn watches_deliver_history_and_what_follows() -> Result<()> {
+fn watches_deliver_past_and_new_events() -> Result<()> {
     let store = Store::start()?;
     store.check("put w 1", "", "OK\n")?;
     store.check("del w", "", "1\n")?;
@@ -84,7 +84,7 @@ fn watches_deliver_history_and_what_follows() -> Result<()> {
 }
 
 #[test]
-fn leases_take_their_keys_with_them() -> Result<()> {
+fn keys_are_deleted_when_their_lease_ends() -> Result<()> {
     let store = Store::start()?;
     let granted = store.ok("lease grant 2")?;
     let id = granted
@@ -133,7 +133,7 @@ fn nothing_acknowledged_is_lost_by_kill() -> Result<()> {
     Ok(())
 }
 
-/// Deletes of the newest revisions are compacted away, and the process is killed: the revision stays what it was.
+/// The newest revisions are deletes that are compacted away, and the process is then killed. The revision must stay the same.
 #[test]
 fn compaction_and_kill_keep_the_revision() -> Result<()> {
     let mut store = Store::start()?;

@@ -6,7 +6,7 @@ mod rust;
 use anyhow::{Context, Result, ensure};
 use tests::{Program, StoreProcess, contains, run};
 
-/// Runs a script of this folder with the clients in one of the installed folders; what it says ends with `last`.
+/// Runs a Python script of this folder with the installed `clients`, and checks that its output ends with `last`.
 fn python(clients: &str, script: &str, last: &str) -> Result<()> {
     let store = StoreProcess::start(Program::Xebec, &[])?;
     let script = format!("tests/tests/system/store/clients/{script}");
@@ -19,7 +19,7 @@ fn python(clients: &str, script: &str, last: &str) -> Result<()> {
 }
 
 #[test]
-fn etcd3_of_python() -> Result<()> {
+fn python_etcd3_client_works_against_the_store() -> Result<()> {
     python("etcd3", "etcd3_client.py", "etcd3: a snapshot")
 }
 

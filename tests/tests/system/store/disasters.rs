@@ -1,4 +1,4 @@
-//! What docs/datastore/README.md says about a store that is corrupt or has lost its quorum, done with three members of `xebec store`.
+//! Runs the procedures of docs/datastore/README.md for a store that is corrupt or has lost its quorum, with three members of `xebec store`.
 
 use std::process::Command;
 use std::time::Duration;
@@ -7,18 +7,18 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use tests::{StoreCluster, contains, eventually, run};
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn a_corrupt_member_is_replaced_and_a_lost_quorum_is_left_behind() -> Result<()> {
+fn corrupt_member_is_replaced_and_a_survivor_recovers_from_a_lost_quorum() -> Result<()> {
     let mut cluster = StoreCluster::found(&["--initial-corrupt-check", "--corrupt-check-time=1s"])?;
     cluster.etcdctl(&[0], "put kept before")?;
     replace_the_corrupt(&mut cluster)?;
     leave_the_lost(&mut cluster)
 }
 
-/// The alarm names the member: it goes, and comes back with nothing.
+/// Removes the member that the CORRUPT alarm names, and adds it back with empty data.
 fn replace_the_corrupt(cluster: &mut StoreCluster) -> Result<()> {
     let corrupt = (0..3).find(|at| cluster.leader(&[0, 1, 2]).is_ok_and(|leader| leader != *at));
     let corrupt = corrupt.context("two do not lead")?;
@@ -50,7 +50,7 @@ fn replace_the_corrupt(cluster: &mut StoreCluster) -> Result<()> {
     })
 }
 
-/// As the leader does when it finds that a member's hash is not its own.
+/// Raises the CORRUPT alarm for a member, as the leader does when that member's hash differs from its own.
 fn raise_corrupt(cluster: &StoreCluster, at: usize, id: &str) -> Result<()> {
     let body = json!({
         "action": "ACTIVATE",
@@ -72,7 +72,7 @@ fn raise_corrupt(cluster: &StoreCluster, at: usize, id: &str) -> Result<()> {
     contains(&run(&mut curl, "")?.ok()?, "CORRUPT")
 }
 
-/// Two of three are lost: the third goes on alone, and later starts need no flag.
+/// Checks that after two of three members are lost, the third continues alone, and its later starts need no flag.
 fn leave_the_lost(cluster: &mut StoreCluster) -> Result<()> {
     cluster.etcdctl(&[1], "put kept until")?;
     // What it has not heard of cannot be kept.

@@ -1,8 +1,8 @@
-//! The same calls to etcd 3.4, etcd 3.5 and `xebec store`, responses compared field by field and error by error.
+//! Sends the same calls to etcd 3.4, etcd 3.5 and `xebec store`, and compares the responses field by field and error by error.
 //!
-//! A case is one function and one row in its file's list under `cases/`. What differs must be listed, with a reason, in
-//! `docs/datastore/etcd-differences.md`; a listed difference that is no longer there fails as well, and so does any response to it but the
-//! one that `responses/` holds.
+//! A case is one function and one row in its file's list under `cases/`. Every difference must be listed, with a reason, in
+//! `docs/datastore/etcd-differences.md`. A listed difference that no longer exists fails too, and so does any response for it other than
+//! the one in `responses/`.
 
 mod cases;
 mod differences;
@@ -24,7 +24,7 @@ use responses::ExpectedResponses;
 use session::{Case, Session};
 
 const PROGRAMS: [Program; 3] = [Program::Xebec, Program::Etcd34, Program::Etcd35];
-/// Small limits, so that they are cheap to reach; the same flags for all.
+/// The flags for all compared stores. They set small limits, so that the limits are cheap to reach.
 const FLAGS: &[&str] = &[
     "--bcrypt-cost=4",
     "--max-txn-ops=128",
@@ -34,10 +34,10 @@ const FLAGS: &[&str] = &[
 /// How long a case may take on a busy machine.
 const CASE_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// What a trace ends with that was not gone through.
+/// The marker of the last line in the trace of a case that did not run to completion.
 const ENDED: &str = "the case ended";
 
-/// What a store at a port answers in a case.
+/// Runs a case against the store at `port`, and returns the trace of its responses.
 async fn trace(case: &Case, port: u16) -> Result<Vec<String>> {
     let mut session = Session::open(port, case.name).await?;
     let ended = tokio::time::timeout(CASE_TIMEOUT, (case.run)(&mut session)).await;
@@ -53,7 +53,7 @@ async fn trace(case: &Case, port: u16) -> Result<Vec<String>> {
     Ok(lines)
 }
 
-/// What `xebec store` answered in a case, and where each etcd that answered otherwise parts from it.
+/// The trace of `xebec store` in a case, and the first difference from each etcd that responded differently.
 struct Compared {
     ours: Vec<String>,
     different: Vec<(Program, String)>,
@@ -75,7 +75,7 @@ async fn compare(case: &Case, stores: &[StoreProcess]) -> Result<Compared> {
     Ok(Compared { ours, different })
 }
 
-/// What to complain of in a case that was gone through by all.
+/// Returns the findings to report for a case that has run on all stores.
 fn compare_case(
     case: &str,
     compared: &Compared,

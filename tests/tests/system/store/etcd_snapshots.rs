@@ -10,7 +10,7 @@ fn xebec(line: &str) -> Result<String> {
     run(Command::new(binary()?).args(line.split(' ')), "")?.ok()
 }
 
-/// Keys and revision, or none for an error.
+/// Reads the keys and the revision at `revision`, or returns `None` if the read fails.
 fn read(etcdctl: &Etcdctl, revision: i64) -> Result<Option<[Value; 2]>> {
     let printed = etcdctl.run(&format!("get --from-key a --rev={revision} -w json"), "")?;
     let response = serde_json::from_str::<Value>(&printed.stdout).ok();

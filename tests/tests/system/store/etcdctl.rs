@@ -1,5 +1,5 @@
-//! Every subcommand of etcdctl 3.4 and 3.5 against `xebec store`, auth aside (which has to say that it is not there). `check` and
-//! alarms are in `etcdctl_load.rs`, changes of members in `etcdctl_members.rs`.
+//! Tests every subcommand of etcdctl 3.4 and 3.5 against `xebec store`, except auth, which must report that it is not there. `check` and
+//! alarms are in `etcdctl_load.rs`, and membership changes in `etcdctl_members.rs`.
 
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
@@ -12,7 +12,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Start = fn(Program, &[&str]) -> Result<StoreProcess>;
 
-/// Runs a test with each etcdctl, each on a store of its own: with one member, and with three of which another leads.
+/// Runs a test with each etcdctl, each on its own store: once with one member, and once on a follower of three members.
 fn each(test: impl Fn(&StoreProcess, &Etcdctl) -> Result<()>) -> Result<()> {
     each_of(&[StoreProcess::start, StoreProcess::start_follower], test)
 }
@@ -35,7 +35,7 @@ fn each_of(starts: &[Start], test: impl Fn(&StoreProcess, &Etcdctl) -> Result<()
     Ok(())
 }
 
-/// A command that goes on until it is dropped, with its output in a file.
+/// A command that runs until it is dropped, with its output in a file.
 struct Running {
     process: Child,
     output: std::path::PathBuf,
@@ -55,7 +55,7 @@ impl Running {
         Ok(Self { process, output })
     }
 
-    /// Waits until the output satisfies.
+    /// Waits until the command's output satisfies `printed`.
     fn until(&self, what: &str, printed: impl Fn(&str) -> bool) -> Result<()> {
         eventually(what, WAIT_TIMEOUT, || {
             let text = std::fs::read_to_string(&self.output)?;
@@ -111,7 +111,7 @@ fn keys() -> Result<()> {
 }
 
 #[test]
-fn watches() -> Result<()> {
+fn etcdctl_watch_commands_work() -> Result<()> {
     each(|store, ctl| {
         let input = "watch w\nwatch --prev-kv v\n";
         let watch = Running::start(store, "watch", ctl.command("watch -i"), input)?;
@@ -188,7 +188,7 @@ fn leases() -> Result<()> {
 }
 
 #[test]
-fn locks_and_elections() -> Result<()> {
+fn etcdctl_lock_and_elect_commands_work() -> Result<()> {
     each(|store, ctl| {
         let mut held = Running::start(store, "lock", ctl.command("lock mine"), "")?;
         held.until("the lock is held", |text| text.starts_with("mine/"))?;
@@ -219,7 +219,7 @@ fn locks_and_elections() -> Result<()> {
 }
 
 #[test]
-fn the_member_and_its_cluster() -> Result<()> {
+fn etcdctl_reports_the_member_and_its_cluster() -> Result<()> {
     each_of(&[StoreProcess::start], |_, ctl| {
         let listed = ctl.ok("member list")?;
         let member = listed.split(", ").next().context("an id")?.to_owned();
@@ -271,7 +271,7 @@ fn the_member_and_its_cluster() -> Result<()> {
 }
 
 #[test]
-fn maintenance() -> Result<()> {
+fn etcdctl_maintenance_commands_work() -> Result<()> {
     each(|store, ctl| {
         ctl.ok("put a 1")?;
         for format in ["simple", "json", "table", "fields"] {
@@ -310,7 +310,7 @@ fn maintenance() -> Result<()> {
 }
 
 #[test]
-fn a_mirror_follows() -> Result<()> {
+fn etcdctl_make_mirror_copies_keys_to_another_store() -> Result<()> {
     each(|store, ctl| {
         let mirror = StoreProcess::start(Program::Xebec, &[])?;
         let there = ctl.at(format!("127.0.0.1:{}", mirror.port()));
@@ -329,9 +329,9 @@ fn a_mirror_follows() -> Result<()> {
     })
 }
 
-/// A store that serves TLS and wants certificates, and one that shows none.
+/// Tests a store that serves TLS and requires client certificates, and a client that presents none.
 #[test]
-fn certificates_of_clients() -> Result<()> {
+fn store_with_tls_requires_client_certificates() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let files = Certificates::write(folder.path())?;
     let flags = [

@@ -1,5 +1,5 @@
-//! What etcdctl 3.4 and 3.5 do with three members of `xebec store` as a whole: leaders that die under locks and
-//! elections, backups that become clusters, members without a leader.
+//! Tests etcdctl 3.4 and 3.5 against a cluster of three `xebec store` members: leaders that die under locks and elections, backups that
+//! become clusters, and members without a leader.
 
 use std::process::Command;
 use std::time::Duration;
@@ -10,9 +10,9 @@ use tests::{Background, StoreCluster, binary, eventually, run};
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const ALL: [usize; 3] = [0, 1, 2];
 
-/// A lock and an election are held through a member that lives while the leader dies, and go on in order.
+/// A lock and an election are held through a surviving member while the leader dies, and then pass on in order.
 #[test]
-fn locks_and_elections_outlive_the_leader() -> Result<()> {
+fn locks_and_elections_survive_the_loss_of_the_raft_leader() -> Result<()> {
     let mut cluster = StoreCluster::found(&[])?;
     let leader = cluster.leader(&ALL)?;
     let followers: Vec<usize> = ALL.into_iter().filter(|at| *at != leader).collect();
@@ -50,9 +50,9 @@ fn locks_and_elections_outlive_the_leader() -> Result<()> {
     cluster.check_hashes(&ALL)
 }
 
-/// A backup becomes a cluster of three with what it held, and with other ids.
+/// A backup is restored as a cluster of three, with the same data and new ids.
 #[test]
-fn a_backup_becomes_three_members() -> Result<()> {
+fn backup_is_restored_as_a_cluster_of_three_members() -> Result<()> {
     let cluster = StoreCluster::found(&[])?;
     cluster.etcdctl(&[1], "put kept yes")?;
     cluster.etcdctl(&[2], "put gone no")?;
@@ -93,7 +93,7 @@ fn a_backup_becomes_three_members() -> Result<()> {
     })
 }
 
-/// Stops all members and goes on with their URLs and flags.
+/// Stops all members, and passes the cluster with their URLs and flags to `then`.
 fn drop_processes(
     mut cluster: StoreCluster,
     then: impl FnOnce(StoreCluster) -> Result<()>,
@@ -102,9 +102,9 @@ fn drop_processes(
     then(cluster)
 }
 
-/// Members are looked at, compared, moved and measured as one cluster.
+/// etcdctl inspects and compares the members, moves the leader, and measures the cluster as a whole.
 #[test]
-fn the_whole_cluster_is_asked() -> Result<()> {
+fn etcdctl_cluster_wide_commands_cover_all_members() -> Result<()> {
     let cluster = StoreCluster::found(&["--corrupt-check-time=1s"])?;
     for ctl in cluster.ctls(&ALL)? {
         ctl.ok("put a 1")?;
@@ -134,7 +134,7 @@ fn the_whole_cluster_is_asked() -> Result<()> {
     Ok(())
 }
 
-/// Without a majority, watches of clients that want a leader end, and they do so at the leader that was left alone, too.
+/// Without a majority, the watches of clients that require a leader end, even on the former leader that was left alone.
 #[test]
 fn requests_fail_without_a_quorum() -> Result<()> {
     let mut cluster = StoreCluster::found(&[])?;

@@ -1,13 +1,14 @@
-//! What etcdctl 3.4 and 3.5 say of `xebec store` under load: `check perf`, `check datascale`, and the alarm of a store that has
-//! no free space.
+//! Tests etcdctl 3.4 and 3.5 against `xebec store` under load: `check perf`, `check datascale`, and the alarm of a store that has no free
+//! space.
 
 use anyhow::{Context, Result, ensure};
 use tests::{Etcdctl, Program, StoreProcess, contains};
 
-/// What `check perf` checks.
+/// The names of the measures that `etcdctl check perf` checks.
 const MEASURES: [&str; 3] = ["Throughput", "Slowest request", "Stddev"];
 
-/// A measure fails where its line lacks PASS: etcdctl writes FAIL before some of them only. A request that failed is an error.
+/// Returns the lines of the measures that failed. A measure fails if its line lacks PASS, because etcdctl writes FAIL only for some of
+/// them. A failed request is an error.
 pub fn failed_lines(printed: &str) -> Result<Vec<String>> {
     ensure!(!printed.contains("too many errors"), "{printed}");
     let mut failed = Vec::new();
@@ -22,7 +23,7 @@ pub fn failed_lines(printed: &str) -> Result<Vec<String>> {
 }
 
 #[test]
-fn each_measure_that_fails_is_found() -> Result<()> {
+fn every_failed_measure_in_check_perf_output_is_detected() -> Result<()> {
     let lines = [
         (
             "PASS: Throughput is 150 writes/s",
@@ -44,9 +45,9 @@ fn each_measure_that_fails_is_found() -> Result<()> {
     Ok(())
 }
 
-/// Ten thousand keys; the memory that they take is read from the metrics.
+/// `etcdctl check datascale` writes ten thousand keys, and reads the memory that they take from the metrics.
 #[test]
-fn check_datascale() -> Result<()> {
+fn etcdctl_check_datascale_passes() -> Result<()> {
     for number in 0..2 {
         let store = StoreProcess::start(Program::Xebec, &[])?;
         let ctl = &Etcdctl::all(&store)?[number];
@@ -76,7 +77,7 @@ fn noise(seed: u64, bytes: usize) -> String {
 
 /// A quota is used up, the alarm is listed, space is freed as etcd's documentation says, the alarm is disarmed.
 #[test]
-fn the_alarm_of_a_full_store() -> Result<()> {
+fn full_store_raises_an_alarm_that_can_be_disarmed_after_freeing_space() -> Result<()> {
     const FULL: &str = "database space exceeded";
     for number in 0..2 {
         let store = StoreProcess::start(Program::Xebec, &["--quota-backend-bytes=16777216"])?;

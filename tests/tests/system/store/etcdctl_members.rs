@@ -1,4 +1,4 @@
-//! Changes of members by etcdctl 3.4 and 3.5 on three members of `xebec store`, and what they make of its snapshots.
+//! Tests membership changes by etcdctl 3.4 and 3.5 on three members of `xebec store`, and how they handle its snapshots.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,7 +9,7 @@ use tests::{Etcdctl, Program, StoreCluster, StoreProcess, binary, contains, even
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A learner serves what etcd's serves and refuses the rest in etcd's words, until it is promoted.
+/// Until it is promoted, a learner serves what etcd's learner serves, and rejects the rest with etcd's messages.
 #[test]
 fn a_learner_learns_until_it_is_promoted() -> Result<()> {
     const REJECTION: &str = "rpc not supported for learner";
@@ -97,10 +97,10 @@ fn start(cluster: &mut StoreCluster, at: usize, added: &str) -> Result<()> {
     cluster.start(at)
 }
 
-/// Each version adds one member as a learner and promotes it, adds another as a voter, gives one a further address, and
-/// removes both, whose processes then end.
+/// Each etcdctl version adds one member as a learner and promotes it, adds another as a voter, gives one a further address, and removes
+/// both, whose processes then exit.
 #[test]
-fn members_come_and_go_by_each_version() -> Result<()> {
+fn each_etcdctl_version_adds_promotes_updates_and_removes_members() -> Result<()> {
     let mut cluster = StoreCluster::found(&[])?;
     for (number, version) in ["3.4", "3.5"].into_iter().enumerate() {
         let ctl = cluster.ctls(&[0])?.swap_remove(number);
@@ -160,10 +160,10 @@ fn come_and_go(cluster: &mut StoreCluster, ctl: &Etcdctl, number: usize) -> Resu
     cluster.await_response(&[0, 1, 2])
 }
 
-/// A listed difference: etcdctl reads etcd's own database files. It refuses these, leaves nothing behind, and `xebec snapshot`
-/// takes them.
+/// This is a listed difference: etcdctl reads only etcd's own database files. It rejects Xebec's snapshots and leaves nothing behind, and
+/// `xebec snapshot` accepts them.
 #[test]
-fn snapshots_are_for_xebec_alone() -> Result<()> {
+fn snapshots_are_read_by_xebec_and_rejected_by_etcdctl() -> Result<()> {
     let store = StoreProcess::start(Program::Xebec, &[])?;
     for (number, ctl) in Etcdctl::all(&store)?.iter().enumerate() {
         ctl.ok("put kept yes")?;

@@ -10,10 +10,10 @@ use tests::{
     free_port, run,
 };
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A store under these arguments, and nothing else than these variables.
+/// Returns the command for a store with these arguments, and with no environment variables other than `variables`.
 fn command(folder: &Path, arguments: &[String], variables: &[(&str, String)]) -> Result<Command> {
     let mut command = Command::new(binary()?);
     command.current_dir(folder).arg("store").args(arguments);
@@ -27,7 +27,7 @@ fn command(folder: &Path, arguments: &[String], variables: &[(&str, String)]) ->
     Ok(command)
 }
 
-/// Starts it and waits until it answers etcdctl with these flags.
+/// Starts the store, and waits until it answers etcdctl with these flags.
 fn start(command: &mut Command, folder: &Path, ctl: &Etcdctl, flags: &str) -> Result<Process> {
     let mut process = Process::start(command, &folder.join("log"))?;
     eventually("the store answers", WAIT_TIMEOUT, || {
@@ -43,14 +43,14 @@ fn log(folder: &Path) -> Result<String> {
     Ok(std::fs::read_to_string(folder.join("log"))?)
 }
 
-/// What a plain HTTP GET answers.
+/// Returns the response body of a plain HTTP GET.
 fn get(url: &str) -> Result<String> {
     let mut curl = Command::new("curl");
     curl.args(["--silent", "--show-error", "--fail", url]);
     run(&mut curl, "")?.ok()
 }
 
-/// The arguments of `/etc/kubernetes/manifests/etcd.yaml` behind `etcd`, as kubeadm 1.36 writes them for etcd 3.6; with
+/// Returns the arguments after `etcd` in `/etc/kubernetes/manifests/etcd.yaml`, as kubeadm 1.36 writes them for etcd 3.6 or, with
 /// `experimental`, as it wrote them for etcd 3.5.
 fn of_kubeadm(
     files: &Certificates,
@@ -88,7 +88,7 @@ fn of_kubeadm(
 }
 
 #[test]
-fn kubeadms_arguments() -> Result<()> {
+fn store_starts_with_kubeadms_etcd_arguments() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let files = Certificates::write(folder.path())?;
     let ports = [free_port()?, free_port()?, free_port()?];
@@ -126,7 +126,7 @@ fn kubeadms_arguments() -> Result<()> {
 }
 
 #[test]
-fn variables_alone() -> Result<()> {
+fn store_starts_with_etcd_environment_variables_alone() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let (client, peer) = (free_port()?, free_port()?);
     let client = format!("http://127.0.0.1:{client}");
@@ -167,7 +167,7 @@ fn variables_alone() -> Result<()> {
     process.stop()
 }
 
-/// As the sample that comes with etcd, with names of this machine.
+/// Returns a configuration file like the sample that comes with etcd, with this machine's paths and URLs.
 fn configuration(files: &Certificates, client: &str, peer: &str) -> String {
     format!(
         "name: by-file
@@ -218,7 +218,7 @@ no-flag-of-anything: 1
 }
 
 #[test]
-fn etcds_configuration_file() -> Result<()> {
+fn store_starts_with_etcds_configuration_file() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let files = Certificates::write(folder.path())?;
     let client = format!("https://127.0.0.1:{}", free_port()?);
@@ -244,7 +244,7 @@ fn etcds_configuration_file() -> Result<()> {
     process.stop()
 }
 
-/// The quota of the file is used up, and space is freed again.
+/// Uses up the quota that the configuration file sets, and then frees space again.
 fn no_space(ctl: &Etcdctl, own: &str, folder: &Path) -> Result<()> {
     let put = |key: usize| -> Result<Output> {
         // Nothing that could be compressed.
@@ -285,7 +285,7 @@ fn no_space(ctl: &Etcdctl, own: &str, folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// What `etcd --help` says: flags with their defaults, as arguments.
+/// Returns the flags that `etcd --help` lists, as arguments with their default values.
 fn flags_of(etcd: &mut Command) -> Result<Vec<String>> {
     let output = run(etcd.arg("--help"), "")?;
     let printed = output.stdout + &output.stderr;
@@ -303,7 +303,7 @@ fn flags_of(etcd: &mut Command) -> Result<Vec<String>> {
 }
 
 #[test]
-fn every_flag_of_etcd_with_its_default() -> Result<()> {
+fn every_etcd_flag_is_accepted_with_its_default_value() -> Result<()> {
     let folder = tempfile::tempdir()?;
     for mut etcd in [
         Command::new(etcd_3_4("etcd")?),
@@ -317,7 +317,8 @@ fn every_flag_of_etcd_with_its_default() -> Result<()> {
     Ok(())
 }
 
-/// Ends at once, and says what is wrong. Were the value taken, it would end for want of this address.
+/// Checks that the store exits at once and says what is wrong. If it accepted the value, it would still exit, because it cannot listen on
+/// the address that the test gives it.
 fn refuses(arguments: &[&str], variables: &[(&str, String)], expect: &[&str]) -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut all = vec!["--listen-client-urls=http://192.0.2.1:1".to_owned()];
@@ -396,7 +397,7 @@ const WRONG: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn wrong_values_are_refused_by_the_flags_name() -> Result<()> {
+fn invalid_value_is_rejected_with_the_name_of_its_flag() -> Result<()> {
     for (argument, expect) in WRONG {
         refuses(&[argument], &[], &[expect])?;
     }

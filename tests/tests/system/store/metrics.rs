@@ -1,4 +1,4 @@
-//! What `/metrics` of the store serves is what `docs/datastore/metrics.md` says, and it moves when something happens.
+//! Tests that the store's `/metrics` matches `docs/datastore/metrics.md`, and that the values change when something happens.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -10,10 +10,10 @@ use tests::{StoreCluster, eventually, repository};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Families by name, with their kinds.
+/// The type of each metric family, keyed by the family's name.
 type Families = BTreeMap<String, String>;
 
-/// The page that a member serves.
+/// Returns the `/metrics` page of the member at `port`.
 fn page(port: u16) -> Result<String> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
     let request = "GET /metrics HTTP/1.1\r\nHost: store\r\nConnection: close\r\n\r\n";
@@ -31,7 +31,7 @@ fn series(page: &str) -> impl Iterator<Item = (&str, &str)> {
     lines.filter_map(|line| line.rsplit_once(' '))
 }
 
-/// The families of which there are series.
+/// Returns the metric families that have series on the page.
 fn families(page: &str) -> Families {
     let kinds = page.lines().filter_map(|line| line.strip_prefix("# TYPE "));
     let kinds: BTreeMap<&str, &str> = kinds.filter_map(|line| line.split_once(' ')).collect();
@@ -49,7 +49,7 @@ fn families(page: &str) -> Families {
     series(page).map(|(series, _)| family(series)).collect()
 }
 
-/// The rows of the page's tables.
+/// Returns the metric families that the tables of the documentation list.
 fn documented() -> Result<Families> {
     let text = std::fs::read_to_string(repository().join("docs/datastore/metrics.md"))?;
     let rows = text.lines().filter(|line| line.starts_with("| `"));
@@ -64,7 +64,7 @@ fn documented() -> Result<Families> {
     .collect()
 }
 
-/// The sum of a family's series whose names begin so.
+/// Returns the sum of the series whose names begin with `name`.
 fn value(page: &str, name: &str) -> f64 {
     let found = series(page).filter(|(series, _)| {
         let rest = series.strip_prefix(name);
@@ -76,7 +76,7 @@ fn value(page: &str, name: &str) -> f64 {
 }
 
 #[test]
-fn the_page_is_what_is_served() -> Result<()> {
+fn documented_metrics_match_the_served_metrics() -> Result<()> {
     let cluster = StoreCluster::found(&[])?;
     cluster.etcdctl(&[0], "put a 1")?;
     let documented = documented()?;
@@ -106,7 +106,7 @@ fn the_page_is_what_is_served() -> Result<()> {
 }
 
 #[test]
-fn what_happens_is_counted() -> Result<()> {
+fn metrics_count_the_operations_of_the_store() -> Result<()> {
     let cluster = StoreCluster::found(&[])?;
     let leader = cluster.leader(&[0, 1, 2])?;
     let follower = (leader + 1) % 3;

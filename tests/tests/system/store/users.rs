@@ -1,4 +1,4 @@
-//! Users and roles as an operator meets them: with etcdctl, on three members, through restarts, snapshots and upgrades.
+//! Tests users and roles as an operator uses them: with etcdctl, on three members, through restarts, snapshots and upgrades.
 
 use std::path::Path;
 use std::process::Command;
@@ -13,7 +13,7 @@ use tests::{
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const CHEAP: &str = "--bcrypt-cost=4";
-/// For a busy machine.
+/// etcdctl's timeout flags for a busy machine.
 const TIMEOUTS: &str = "--command-timeout=30s --dial-timeout=30s";
 
 /// Waits until etcdctl prints one of the texts, which `|` separates, as its result or as its error.
@@ -29,7 +29,7 @@ fn says(ctl: &Etcdctl, arguments: &str, expect: &str) -> Result<()> {
     })
 }
 
-/// The user `client` may use the keys below `/app/`.
+/// Enables authentication, with a user `client` who may use the keys below `/app/`.
 fn enable(ctl: &Etcdctl) -> Result<()> {
     for arguments in ["user add root:r", "user add client:c", "role add app"] {
         says(ctl, arguments, "created|exists")?;
@@ -73,7 +73,7 @@ fn gateway(port: u16, token: &str, path: &str, request: &Value) -> Result<Value>
     Ok(serde_json::from_str(&output.ok()?)?)
 }
 
-/// The token that one store issues opens a key at the other.
+/// Checks that a token issued by the store at port `from` grants access to a key at port `to`.
 fn token_is_shared(from: u16, to: u16) -> Result<()> {
     let issued = eventually("a token is issued", WAIT_TIMEOUT, || {
         let response = gateway(
@@ -183,7 +183,7 @@ fn jwts_of_etcd_and_xebec_are_interchangeable() -> Result<()> {
 }
 
 #[test]
-fn a_certificate_names_its_user() -> Result<()> {
+fn client_certificate_identifies_its_user() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let files = Certificates::write(folder.path())?;
     let tls = [
@@ -213,7 +213,7 @@ fn a_certificate_names_its_user() -> Result<()> {
 }
 
 #[test]
-fn a_release_without_users_never_serves_a_store_with_them() -> Result<()> {
+fn release_without_auth_support_never_serves_a_store_that_has_users() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let Some(old) = released_at(RELEASES[1], &folder)? else {
         return Ok(());

@@ -71,7 +71,7 @@ impl Environment {
         )
     }
 
-    /// Starts etcd and the API server, directly or each below a program that stands for the test.
+    /// Starts etcd and the API server, either directly or each as the child of a program that stands in for the test.
     fn start(&self, parent: &str, api_flags: &str) -> Result<[Process; 2]> {
         let flags = format!(
             "--listen-client-urls=http://{} --listen-peer-urls=http://127.0.0.1:0 --data-dir=k8s_test_framework_1",
@@ -105,7 +105,7 @@ impl Environment {
 }
 
 #[test]
-fn it_is_an_api_server_alone_whose_objects_outlive_a_restart() -> Result<()> {
+fn envtest_runs_only_an_api_server_whose_objects_survive_a_restart() -> Result<()> {
     let env = Environment::new("")?;
     // If Node replaced RBAC, the anonymous health check would fail.
     let more = "--feature-gates=Any=true --v 2 --authorization-mode=Node";
@@ -165,7 +165,7 @@ fn it_is_an_api_server_alone_whose_objects_outlive_a_restart() -> Result<()> {
 }
 
 #[test]
-fn it_collects_garbage_on_request_and_ends_with_a_killed_test() -> Result<()> {
+fn envtest_collects_garbage_on_request_and_exits_when_the_test_is_killed() -> Result<()> {
     let env = Environment::new("--garbage-collection")?;
     let parents = env.start("timeout 1h", "")?;
     env.kubectl

@@ -19,9 +19,9 @@ const WEB: &str = "---
 ---
 {apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 8080}]}}
 ";
-/// What does not change while a node runs.
+/// A script that prints the machine's state that must not change while a test node runs.
 const UNTOUCHED: &str = "ls /sys/class/net /var/lib /var/log; ip route; nft list ruleset; cat /proc/mounts /proc/sys/net/ipv4/ip_forward";
-/// What is as before once it has ended.
+/// A script that prints the machine's state that must be restored once the test node has stopped.
 const RESTORED: &str = "find /sys/fs/cgroup -type d | sort; losetup --list | grep $TMPDIR/; true";
 
 fn sh(script: &str) -> Result<String> {

@@ -24,7 +24,7 @@ const WORKLOADS: &str = "---
 ";
 
 #[test]
-fn under_nohup_a_hangup_ends_nothing() -> Result<()> {
+fn hangup_does_not_stop_xebec_run_under_nohup() -> Result<()> {
     let home = Home::new()?;
     let mut command = home.command("/usr/bin/nohup", "./xebec run -- sh -c");
     run(command.arg("kill -HUP $PPID $$"), "")?.ok()?;
@@ -32,7 +32,7 @@ fn under_nohup_a_hangup_ends_nothing() -> Result<()> {
 }
 
 #[test]
-fn the_status_is_the_commands_and_nothing_is_left() -> Result<()> {
+fn xebec_run_exits_with_the_commands_status_and_leaves_nothing_behind() -> Result<()> {
     let home = Home::new()?;
     for (line, status) in [
         (&["sh", "-c", "exit ${KUBERNETES_SERVICE_PORT:-7}"][..], 7),

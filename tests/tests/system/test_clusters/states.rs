@@ -9,12 +9,12 @@ use tests::{Cluster, contains, run};
 
 use super::{Home, shows};
 
-/// A file as version 0.4 writes it, which every later version must open.
+/// A state file as version 0.4 writes it, which every later version must open.
 const FORMAT_1: &str = r#"{"xebecState":1,"keys":1,"cluster":{"revision":9,"settings":{"cluster-cidr":"10.42.0.0/16","cluster-dns":"10.43.0.10","cluster-domain":"cluster.local","service-cidr":"10.43.0.0/16"},"isFromSnapshot":false}}
 {"key":"/registry/configmaps/default/old","revision":7,"value":"{\"kind\":\"ConfigMap\",\"apiVersion\":\"v1\",\"metadata\":{\"name\":\"old\",\"namespace\":\"default\",\"uid\":\"1\"},\"data\":{\"a\":\"b\"}}"}
 "#;
 
-/// Everything by which an API server can be made to call `HOST:PORT`.
+/// Objects for every way in which an API server can be made to call `HOST:PORT`.
 const OF_THE_ORIGINAL: &str = "---
 {apiVersion: v1, kind: Secret, metadata: {name: password}, data: {a: Yg==}}
 ---

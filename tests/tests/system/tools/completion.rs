@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use tests::{Cluster, binary, run};
 
-/// The arguments are the words after `xebec`, and the cursor is at the end of the last.
+/// A bash script that prints completions. Its arguments are the words after `xebec`, and the cursor is at the end of the last one.
 const COMPLETE: &str = r#"
 PATH=${0%/*}:$PATH
 . <(xebec completion bash)

@@ -1,4 +1,4 @@
-//! The commands and the page go on when the master of their kubeconfig is lost.
+//! Tests that the commands and the web page keep working when the master in their kubeconfig is lost.
 
 use std::process::Command;
 use std::time::Duration;
@@ -36,7 +36,7 @@ fn rows_of(page: &mut Background) -> Result<Background> {
 }
 
 #[test]
-fn commands_and_page_turn_to_another_master() -> Result<()> {
+fn commands_and_web_page_fail_over_to_another_master() -> Result<()> {
     let network = Network::new()?;
     let mut flags = vec!["--disable-agent".to_owned()];
     let mut first = Machine::start(network.host(11)?, "server", "m1", &flags)?;

@@ -8,7 +8,8 @@ use super::Workstation;
 
 const NEW_TOKEN: &str = "xebec token create";
 
-/// The command, the cause that it names, and its advice. Capitals stand for what the test knows only when it runs.
+/// The failures, each as the command, the cause that it must name, and its advice. Words in capitals are placeholders for values that the
+/// test knows only at run time.
 #[rustfmt::skip]
 const FAILURES: [(&str, &str, &str); 14] = [
     ("check agent --server NOBODY --token TOKEN", "Connection refused", "correct the URL"),

@@ -1,4 +1,4 @@
-//! `xebec report` with a marker in every place where a secret can stand, and with failures that quote them.
+//! Tests `xebec report` with a marker in every place that can hold a secret, and with failures that quote those secrets.
 
 use std::fs;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tests::{Cluster, contains, eventually};
 use super::Workstation;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(240);
-/// Every secret begins with it. No pattern for credentials matches it.
+/// The prefix of every secret in the test. No pattern for credentials matches it.
 const MARKER: &str = "bison";
 const DROP_IN: &str = "
 # bison-comment
@@ -20,13 +20,13 @@ etcd-s3-secret-key: bison with bison spaces
 etcd-s3-session-token: bison-session
 etcd-s3-proxy: http://user:bison-proxy@127.0.0.1:1
 ";
-/// What version 0.3 and an S3 server have left in the log.
+/// Log lines that version 0.3 and an S3 server have left behind.
 const OLD_LOG: &str = r#"
 hook failed error=command 'mysql -uroot -pbison-old' exited with 1: bison-old
 spec.template: Invalid value: {"env":[{"name":"A","value":"bison-old"}]}: field is immutable
 upload failed: <AWSAccessKeyId>bison-access</AWSAccessKeyId> <AWSAccessKeyId>bison-environment</AWSAccessKeyId>
 "#;
-/// The report still says what is wrong.
+/// The findings that the report must still contain after redaction.
 const FINDINGS: [&str; 12] = [
     "executable file not found",
     "postStart hook failed",

@@ -1,7 +1,7 @@
-//! What released versions stored opens whole, and what hung there goes on.
+//! Tests that data stored by released versions opens completely, and that operations that were stuck in those versions complete.
 //!
-//! A folder for each release: the data directory of a master without a node, and all objects that it held as `kubectl` showed
-//! them then; snapshots; the data directory of `xebec store`, and its keys.
+//! Each release has a folder with the data directory of a master without a node, all objects that it held as `kubectl` showed them then,
+//! snapshots, and the data directory of `xebec store` with its keys.
 
 mod store;
 
@@ -14,7 +14,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tests::{Cluster, Kubectl, contains, eventually, repository, xebec};
 
-/// What two busy cores may take for anything in here.
+/// The timeout for any step of these tests on two busy cores.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Kinds whose objects the server itself rewrites at each start.
 const ITS_OWN: [&str; 5] = [
@@ -38,7 +38,7 @@ fn unpacked(name: &str) -> Result<Vec<u8>> {
 }
 
 #[test]
-fn a_master_of_0_1_opens_whole_and_goes_on() -> Result<()> {
+fn master_data_of_0_1_opens_completely_and_keeps_working() -> Result<()> {
     let cluster = Cluster::from_archive(&file("3386ab4/server-data.tar.xz"))?;
     let kubectl = cluster.kubectl()?;
     everything_is_there(&kubectl, "3386ab4")?;
@@ -47,18 +47,19 @@ fn a_master_of_0_1_opens_whole_and_goes_on() -> Result<()> {
 }
 
 #[test]
-fn a_master_of_0_2_and_its_snapshot_open_whole_and_go_on() -> Result<()> {
+fn master_data_and_snapshot_of_0_2_open_completely_and_keep_working() -> Result<()> {
     opens_with_its_snapshot("e5104f9", |_| Ok(()))
 }
 
 #[test]
-fn a_master_of_0_3_and_its_snapshot_open_whole_and_go_on() -> Result<()> {
+fn master_data_and_snapshot_of_0_3_open_completely_and_keep_working() -> Result<()> {
     opens_with_its_snapshot("118910e", |_| Ok(()))
 }
 
-/// Its master has a value in a blob file, and the deletion of a Secret in its journal. A journal forgets nothing in the first hour.
+/// The master of version 0.4 has a value in a blob file, and the deletion of a Secret in its journal. A journal forgets nothing in the
+/// first hour.
 #[test]
-fn a_master_of_0_4_and_its_snapshot_open_whole_with_their_journal() -> Result<()> {
+fn master_data_and_snapshot_of_0_4_open_completely_with_their_journal() -> Result<()> {
     opens_with_its_snapshot("6a710e88", |kubectl| {
         xebec(
             kubectl.kubeconfig(),
@@ -86,7 +87,7 @@ fn opens_with_its_snapshot(release: &str, verify: impl Fn(&Kubectl) -> Result<()
     Ok(())
 }
 
-/// Objects keep their identity, and what users wrote into them.
+/// Checks that the release's objects keep their identity and everything that users wrote into them.
 fn everything_is_there(kubectl: &Kubectl, release: &str) -> Result<()> {
     let objects = unpacked(&format!("{release}/objects.json.xz"))?;
     let before: Vec<Value> = serde_json::from_slice(&objects)?;
@@ -140,7 +141,7 @@ fn everything_is_there(kubectl: &Kubectl, release: &str) -> Result<()> {
     Ok(())
 }
 
-/// Whether all that was there is there still; the server may have added to it.
+/// Returns whether `new` still contains everything in `old`. The server may have added to it.
 fn kept(old: &Value, new: &Value) -> bool {
     match (old, new) {
         (Value::Object(old), Value::Object(new)) => old
@@ -153,7 +154,7 @@ fn kept(old: &Value, new: &Value) -> bool {
     }
 }
 
-/// That version stored CRDs, and did nothing with them.
+/// Checks that a CRD becomes Established. The old version stored CRDs, but did nothing with them.
 fn a_crd_is_established(kubectl: &Kubectl) -> Result<()> {
     kubectl.run("wait crd/widgets.example.com --for=condition=Established --timeout=60s")?;
     let widget = r#"{"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "a"}, "spec": {"size": 3}}"#;
@@ -163,7 +164,7 @@ fn a_crd_is_established(kubectl: &Kubectl) -> Result<()> {
     Ok(())
 }
 
-/// What that version never ended or filled.
+/// Checks that the objects that the old version never finished deleting or never filled in are now processed.
 fn what_hung_goes_on(kubectl: &Kubectl) -> Result<()> {
     eventually("the token Secret is filled", WAIT_TIMEOUT, || {
         let token = kubectl.run("get secret lasting-token -n shop -o jsonpath={.data.token}")?;

@@ -1,5 +1,6 @@
-//! Nodes of the last release go on while their cluster is upgraded: one before the master, one after it. Stopped nodes of every
-//! release start with this version. Needs root, and the released binaries beside the project; without them there is nothing to test.
+//! Tests that nodes of the last release keep working while their cluster is upgraded, one node before the master and one after it, and that
+//! stopped nodes of every release start with this version. Needs root, and the released binaries beside the project; without them there is
+//! nothing to test.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -11,7 +12,7 @@ use tests::{
     ready_nodes, released, released_at, run,
 };
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 const NODES: [&str; 3] = ["master-1", "worker-1", "worker-2"];
 
@@ -20,7 +21,7 @@ fn containers(kubectl: &Kubectl) -> Result<String> {
     kubectl.run(&format!("get pods -l app=web -o {path}"))
 }
 
-/// A master and two workers of that version, each with a pod.
+/// Starts a master and two workers with the binary `old`, each with a pod.
 fn cluster_of(old: PathBuf, network: &Network) -> Result<(Kubectl, [Machine; 3])> {
     let first = network.host(10)?;
     let server = format!("https://{}:6443", first.address);
@@ -69,7 +70,7 @@ fn stopped_nodes_of_every_release_start_with_this_version() -> Result<()> {
 }
 
 #[test]
-fn nodes_of_the_released_version_go_on_through_an_upgrade_and_a_rollback() -> Result<()> {
+fn nodes_of_the_last_release_keep_running_through_an_upgrade_and_a_rollback() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let Some(old) = released(&directory)? else {
         return Ok(());
@@ -96,7 +97,7 @@ fn nodes_of_the_released_version_go_on_through_an_upgrade_and_a_rollback() -> Re
     goes_on(&kubectl, &before)
 }
 
-/// Everything answers again, and no container was touched.
+/// Checks that everything responds again, and that no container was restarted or replaced.
 fn goes_on(kubectl: &Kubectl, before: &str) -> Result<()> {
     eventually("every pod answers again", WAIT_TIMEOUT, || {
         let pods = kubectl.run("get pods -l app=web -o name")?;
@@ -152,7 +153,7 @@ spec:
   volumes: [{name: data, persistentVolumeClaim: {claimName: old}}]
 "#;
 
-/// That version bound pods to nodes and gave their claims no volumes.
+/// The first release bound pods to nodes, but gave their claims no volumes.
 #[test]
 fn pods_that_the_first_release_left_without_volumes_get_them() -> Result<()> {
     let directory = tempfile::tempdir()?;

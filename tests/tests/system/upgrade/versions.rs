@@ -98,7 +98,7 @@ fn a_cluster_skips_a_version_only_when_it_is_stopped() -> Result<()> {
 }
 
 #[test]
-fn data_of_a_much_later_version_are_left_alone() -> Result<()> {
+fn data_of_a_much_later_version_is_left_untouched() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let server = directory.path().join("server");
     std::fs::create_dir(&server)?;

@@ -1,5 +1,5 @@
-//! Volumes of a CSI driver, from their making to their end, on nodes with real containers: also when the driver fails in the
-//! middle of any call, and when the agent is killed with volumes in use. The driver is the project's own. Needs root.
+//! Tests the volumes of a CSI driver from creation to deletion, on nodes with real containers, including when the driver fails in the
+//! middle of any call and when the agent is killed with volumes in use. The driver is the project's own. Needs root.
 
 mod driver;
 mod failures;
@@ -56,7 +56,7 @@ fn say(kubectl: &Kubectl, pod: &str, command: &str) -> Result<String> {
     Ok(printed.trim().to_owned())
 }
 
-/// Lets a claim of 320Mi ask for more, and waits until the pod of its name has that.
+/// Expands a claim of 320Mi, and waits until the pod of the same name sees the new size.
 fn grow(kubectl: &Kubectl, driver: &mut Driver, claim: &str) -> Result<()> {
     let more = "{\"spec\":{\"resources\":{\"requests\":{\"storage\":\"400Mi\"}}}}";
     kubectl.run(&format!("patch pvc {claim} -p '{more}'"))?;

@@ -10,13 +10,13 @@ use tests::{
     xebec,
 };
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) const MASTERS: [&str; 3] = ["master-1", "master-2", "master-3"];
 const SERVERS: [&str; 3] = ["db-0", "db-1", "db-2"];
 pub(super) const POSTGRESQL: &str = include_str!("databases/postgresql.yaml");
 
-/// Masters and, in the same order, who asks them.
+/// The masters and, in the same order, a kubectl for each.
 pub(super) struct Cluster {
     pub(super) machines: Vec<Machine>,
     pub(super) kubectls: Vec<Kubectl>,
@@ -25,7 +25,7 @@ pub(super) struct Cluster {
 
 type Fault = fn(&mut Cluster) -> Result<()>;
 
-/// What happens, one after the other. Each leaves the cluster whole.
+/// The faults that the test applies, in order. The cluster is complete again after each.
 const FAULTS: [(&str, Fault); 5] = [
     ("a server is killed", kill_a_server),
     ("the leading master is killed", kill_the_leader),
@@ -35,7 +35,7 @@ const FAULTS: [(&str, Fault); 5] = [
 ];
 
 #[test]
-fn databases_keep_their_rows() -> Result<()> {
+fn postgres_servers_keep_their_rows_through_container_master_and_node_faults() -> Result<()> {
     let Some(programs) = from_conda() else {
         tests::skip::because("PostgreSQL is not installed");
         return Ok(());
@@ -101,7 +101,7 @@ pub(super) fn found() -> Result<Cluster> {
     })
 }
 
-/// What the server answers to the statement.
+/// Runs an SQL statement on a PostgreSQL server, and returns the result.
 pub(super) fn ask(kubectl: &Kubectl, server: &str, statement: &str) -> Result<String> {
     let response = kubectl.run(&format!(
         "exec {server} -- psql -h /tmp -U postgres -Atqc '{statement}'"
@@ -116,7 +116,7 @@ fn field(kubectl: &Kubectl, server: &str, path: &str) -> Result<String> {
 
 const CONTAINER: &str = ".status.containerStatuses[0].containerID";
 
-/// Lists show claims, volumes and the class with the columns and words that people know.
+/// Checks that kubectl lists claims, volumes and the StorageClass with the usual columns and values.
 fn looks_as_anywhere(kubectl: &Kubectl) -> Result<()> {
     let columns = |kind: &str| -> Result<Vec<Vec<String>>> {
         let shown = kubectl.run(&format!("get {kind}"))?;
@@ -144,7 +144,7 @@ fn looks_as_anywhere(kubectl: &Kubectl) -> Result<()> {
     Ok(())
 }
 
-/// kill -9 of everything in its container, which then starts again in the same pod.
+/// Kills everything in a server's container with SIGKILL. The container then restarts in the same pod.
 fn kill_a_server(cluster: &mut Cluster) -> Result<()> {
     let kubectl = &cluster.kubectls[0];
     let uid = field(kubectl, SERVERS[0], ".metadata.uid")?;
@@ -169,7 +169,7 @@ pub(super) fn leader(cluster: &Cluster) -> Result<usize> {
     MASTERS.iter().position(leads).context("nobody leads")
 }
 
-/// With its agent. Its server goes on meanwhile, and is the same afterwards.
+/// Kills the leading master together with its agent. Its PostgreSQL server keeps running meanwhile, and is the same one afterwards.
 fn kill_the_leader(cluster: &mut Cluster) -> Result<()> {
     let leader = leader(cluster)?;
     let other = cluster.kubectls[(leader + 1) % 3].clone();
@@ -214,7 +214,7 @@ fn restart_a_node(cluster: &mut Cluster) -> Result<()> {
     })
 }
 
-/// The server waits for its node, since its volume is there.
+/// Drains a node. Its PostgreSQL server waits for that node, because its volume is there.
 fn drain_a_node(cluster: &mut Cluster) -> Result<()> {
     let kubectl = &cluster.kubectls[0];
     let server = SERVERS[2];
@@ -245,7 +245,7 @@ fn roll(cluster: &mut Cluster) -> Result<()> {
         .map(drop)
 }
 
-/// Claims outlive the StatefulSet, and volumes go with their claims.
+/// Checks that claims outlive the StatefulSet, and that volumes are deleted with their claims.
 fn nothing_is_left(kubectl: &Kubectl) -> Result<()> {
     kubectl.run("delete statefulset db --timeout=90s")?;
     ensure!(kubectl.run("get pvc --no-headers")?.lines().count() == 3);

@@ -50,7 +50,7 @@ spec:
 "#;
 
 #[test]
-fn a_node_looks_as_programs_expect_it() -> Result<()> {
+fn node_has_the_volume_modes_paths_and_other_details_that_programs_rely_on() -> Result<()> {
     let cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
     let shows = |command: &str, expected: &str| {

@@ -1,5 +1,5 @@
-//! What a user of volumes meets on a new cluster without anything installed: a full one hurts its own pod alone, grows while it is
-//! used, and goes with its claim; and the short form of `chaos run --level nodes`. Needs root.
+//! Tests local volumes on a new cluster with nothing installed: a full volume affects only its own pod, grows while it is in use, and is
+//! deleted with its claim. It also has the short form of `chaos run --level nodes`. Needs root.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use tests::{Cluster, Kubectl, binary, contains, eventually};
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 const MIB: u64 = 1 << 20;
 
@@ -57,7 +57,7 @@ spec:
 "#;
 
 #[test]
-fn a_volume_holds_its_size_grows_and_goes() -> Result<()> {
+fn local_volume_enforces_its_size_expands_and_is_deleted_with_its_claim() -> Result<()> {
     let cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
     let start = Instant::now();
@@ -81,7 +81,7 @@ fn written(kubectl: &Kubectl, pod: &str) -> Result<u64> {
     Ok(size.trim().parse()?)
 }
 
-/// Writes so many MiB more, as far as there is free space.
+/// A command that appends as many MiB as the number that follows it, as far as there is free space.
 const APPEND: &str = "dd if=/dev/zero bs=1M oflag=append conv=notrunc,fsync of=/data/file count=";
 
 fn full(kubectl: &Kubectl) -> Result<()> {
@@ -98,7 +98,7 @@ fn full(kubectl: &Kubectl) -> Result<()> {
     Ok(())
 }
 
-/// In the same container, without a new mount.
+/// Checks that the volume expands in the same container, without a new mount.
 fn grows(kubectl: &Kubectl) -> Result<()> {
     let start = Instant::now();
     let patch = r#"{"spec":{"resources":{"requests":{"storage":"512Mi"}}}}"#;
@@ -126,7 +126,7 @@ fn raw(kubectl: &Kubectl) -> Result<()> {
     Ok(())
 }
 
-/// Databases keep what they have acknowledged while agents, whole nodes and leading masters end under them.
+/// Databases keep what they have acknowledged while agents, whole nodes and leading masters are killed under them.
 #[test]
 fn databases_outlive_faults() -> Result<()> {
     let program = binary()?.with_file_name("chaos");

@@ -1,4 +1,4 @@
-//! Pods with claims find nodes: a real master, nodes that are objects alone, and the test in the place of a provisioner.
+//! Tests the scheduling of pods with claims, with a real master, nodes that exist only as objects, and the test acting as the provisioner.
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ fn get(kubectl: &Kubectl, what: &str) -> Result<Value> {
     )?)
 }
 
-/// A pod with a claim of its own. That nobody runs the nodes does not trouble it.
+/// Creates a pod with a claim of its own. It does not matter that no agent runs the nodes.
 fn pod_with_claim(kubectl: &Kubectl, name: &str, class: &str) -> Result<()> {
     let taints = [
         "node.kubernetes.io/not-ready",
@@ -105,7 +105,7 @@ fn wanted_on(kubectl: &Kubectl, claim: &str) -> Result<(Value, String)> {
 }
 
 #[test]
-fn a_pod_waits_for_its_new_volume_and_goes_where_that_is() -> Result<()> {
+fn pod_waits_for_its_new_volume_and_is_scheduled_to_that_volumes_node() -> Result<()> {
     let (_cluster, kubectl) = cluster()?;
     pod_with_claim(&kubectl, "db", "made")?;
     let wanted = || {

@@ -25,7 +25,7 @@ fn prints(kubectl: &Kubectl, command: &str, expect: &str) -> Result<()> {
 }
 
 #[test]
-fn a_namespace_comes_back_with_its_rows_after_the_leader_died() -> Result<()> {
+fn undo_restores_a_namespace_with_its_database_rows_after_the_leader_died() -> Result<()> {
     let Some(programs) = from_conda() else {
         tests::skip::because("PostgreSQL and helm are not installed");
         return Ok(());
@@ -102,7 +102,7 @@ fn a_namespace_comes_back_with_its_rows_after_the_leader_died() -> Result<()> {
     answers("select sum(id) from orders", "500500")
 }
 
-/// Each claim with its class, what the plan says of it, and whether its file comes back.
+/// The test's claims, each with its StorageClass, what the undo plan says about it, and whether its file is restored.
 const CLAIMS: [(&str, &str, &str, bool); 4] = [
     ("grown", "local-path", "is kept on node node-1", true),
     ("archive", "retain", "is retained in", true),
@@ -142,7 +142,7 @@ fn create_claims_and_their_user(kubectl: &Kubectl) -> Result<()> {
 }
 
 #[test]
-fn the_plan_says_which_data_comes_back() -> Result<()> {
+fn undo_plan_says_which_volume_data_is_restored() -> Result<()> {
     const EXEC: &str = "-n shop exec deployment/user --";
     const SIZE: &str =
         "get pv -o jsonpath={.items[?(@.spec.claimRef.name==\"grown\")].spec.capacity.storage}";

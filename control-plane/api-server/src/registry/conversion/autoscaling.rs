@@ -1,6 +1,6 @@
-//! `autoscaling/v1` over the stored `v2`: one CPU percentage in place of a list of metrics.
+//! Converts between `autoscaling/v1`, which has one CPU percentage, and the stored `v2`, which has a list of metrics.
 //!
-//! What `v1` has no field for travels in the annotations that Kubernetes uses for it, in its forms.
+//! Values for which `v1` has no field are kept in the same annotations and formats as in Kubernetes.
 //!
 //! Upstream: `pkg/apis/autoscaling/v1/conversion.go`.
 
@@ -20,7 +20,7 @@ pub(super) const V1: ConversionFuncs = ConversionFuncs {
     from_stored,
 };
 
-/// The percentage of `v1`, in objects of `v2`.
+/// The path of the target CPU percentage of `v1`, which `v2` expresses as a metric.
 const PERCENTAGE: [&str; 2] = ["spec", "targetCPUUtilizationPercentage"];
 const CURRENT_PERCENTAGE: [&str; 2] = ["status", "currentCPUUtilizationPercentage"];
 const UTILIZATION: [&str; 3] = ["resource", "target", "averageUtilization"];
@@ -38,12 +38,12 @@ fn cpu_metric(percentage: Value) -> Value {
     }})
 }
 
-/// The JSON in an annotation; none where there is none or it says nothing.
+/// Parses the JSON in an annotation. Returns `None` if the annotation is missing or invalid.
 fn unpack(object: &Value, annotation: &str) -> Option<Value> {
     serde_json::from_str(object.annotation(annotation)?).ok()
 }
 
-/// The same for a list of metrics.
+/// Parses the list of metrics in an annotation. Returns `None` if the annotation is missing or invalid.
 fn unpack_metrics(object: &Value, annotation: &str, of: Section) -> Option<Vec<Value>> {
     let Some(Value::Array(written)) = unpack(object, annotation) else {
         return None;
@@ -52,7 +52,8 @@ fn unpack_metrics(object: &Value, annotation: &str, of: Section) -> Option<Vec<V
     Some(metrics.collect())
 }
 
-/// A field's value from a client's annotation, in the form that it has in a stored object; none where it does not fit there.
+/// Decodes a value from a client's annotation into the stored form of the field at `path`. Returns `None` if it does not fit the field's
+/// type.
 fn fitting(path: &[&str], value: impl Into<Value>) -> Option<Value> {
     let schema = Schema::global();
     let mut object = json!({});
@@ -93,7 +94,7 @@ fn to_stored(object: &mut Value) {
     object.set(&["apiVersion"], "autoscaling/v2");
 }
 
-/// The behaviour is written in upstream's internal type, whose names begin with capitals.
+/// Lowercases the first letter of every field name. The behavior annotation uses upstream's internal type, whose names begin with capitals.
 fn begin_small(value: Value) -> Value {
     match value {
         Value::Object(fields) => {
@@ -188,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_of_v2_is_lost_through_v1() {
+    fn v2_survives_a_round_trip_through_v1() {
         let mut object = stored();
         from_stored(&mut object);
         assert_eq!(object["spec"]["targetCPUUtilizationPercentage"], 50);
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn annotations_that_do_not_fit_say_nothing() {
+    fn malformed_annotations_are_ignored() {
         let mut object = json!({"metadata": {"annotations": {METRICS: "[{\"type\":5}", BEHAVIOR: "{\"ScaleUp\":[]}"}}, "spec": {"maxReplicas": 3}});
         to_stored(&mut object);
         assert_eq!(

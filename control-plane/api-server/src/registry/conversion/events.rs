@@ -1,4 +1,4 @@
-//! `events.k8s.io/v1` over the stored core `v1` events: the same fields under other names.
+//! Converts between `events.k8s.io/v1` and the stored core `v1` events, which have the same fields under other names.
 //!
 //! Upstream: `pkg/apis/events/v1/conversion.go`.
 
@@ -11,7 +11,7 @@ pub(super) const V1: ConversionFuncs = ConversionFuncs {
     from_stored,
 };
 
-/// Name in `events.k8s.io/v1`, name in core `v1`.
+/// The renamed fields of an event: the name in `events.k8s.io/v1`, then the name in core `v1`.
 const FIELDS: [(&str, &str); 7] = [
     ("regarding", "involvedObject"),
     ("note", "message"),
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_and_back_is_the_same() {
+    fn an_event_round_trips_through_the_storage_version() {
         let new = json!({"apiVersion": "events.k8s.io/v1", "note": "n", "regarding": {"kind": "Pod"}, "reason": "R"});
         let mut event = new.clone();
         to_stored(&mut event);

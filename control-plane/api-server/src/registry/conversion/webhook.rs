@@ -13,7 +13,7 @@ use structural::{ConversionReview, Version};
 /// How long one call may take, as in Kubernetes.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Asks one webhook.
+/// The client of one conversion webhook.
 pub(crate) struct Converter {
     /// `spec.conversion.webhook` of the CRD.
     webhook: Arc<Value>,
@@ -28,10 +28,11 @@ impl Converter {
         }
     }
 
-    /// Objects in another version, in their order. Those that are in it already are not sent.
+    /// Converts objects to the version `wanted`, keeping their order. Objects already in that version are not sent to the webhook.
     ///
     /// # Errors
-    /// 500 where the webhook does not respond, or returns other objects.
+    ///
+    /// Returns 500 if the webhook does not respond or returns different objects.
     pub async fn convert(
         &self,
         objects: Vec<Value>,

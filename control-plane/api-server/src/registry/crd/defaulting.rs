@@ -1,7 +1,7 @@
-//! Brings the objects in a cache into the form that the present schema gives them.
+//! Applies the current schema's defaults and pruning to the objects in a cache.
 //!
-//! Upstream does so each time an object is read. Here a cache holds objects as clients get them, so that lists and watches
-//! need not look into them: they are gone through once, when their CRD has changed.
+//! Upstream does this on every read. Here a cache holds objects as clients get them, so that lists and watches need not parse them. The
+//! objects are processed once, when their CRD changes.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -13,11 +13,12 @@ use super::CrdInfo;
 use crate::registry::conversion::convert_to;
 use crate::storage::cache::CachedObject;
 
-/// Bytes that new defaults may add to all objects of one resource together. The rest is served without them.
+/// The maximum number of bytes that new defaults may add to all objects of one resource together. Further objects are served without the
+/// defaults.
 const ADDED_BYTES_LIMIT: usize = 256 << 20;
 
-/// Renews what was written before the CRD's newest state. Of a CRD that was never changed all objects are as
-/// they should be.
+/// Applies the schema to the cached objects that were written before the CRD's latest change. Does nothing for a CRD that was never
+/// changed.
 pub(crate) fn apply_defaults(crd: &CrdInfo) {
     let Some(version) = crd.spec.storage_version() else {
         return;
@@ -42,7 +43,7 @@ pub(crate) fn apply_defaults(crd: &CrdInfo) {
     });
 }
 
-/// One pass over objects of a resource.
+/// One defaulting pass over the objects of a resource.
 pub(crate) struct Defaulting<'v> {
     version: &'v Version,
     /// Bytes that the objects may still grow by.
@@ -55,7 +56,7 @@ impl<'v> Defaulting<'v> {
         Self { version, budget }
     }
 
-    /// The object in its present form; none if it has that.
+    /// Returns the object with the current schema applied, or `None` if that changes nothing.
     pub fn of(&self, object: &CachedObject) -> Option<Arc<CachedObject>> {
         let (old, budget) = (object.parse(), self.budget.get());
         let mut new = old.clone();

@@ -1,4 +1,4 @@
-//! From a CRD to the resources that it defines.
+//! Builds the resources that a CRD defines.
 
 use std::sync::Arc;
 
@@ -16,18 +16,18 @@ use crate::registry::types::Types;
 use crate::storage::cache::{CachedObject, Caches, KindCache, Layout};
 use crate::storage::scope::Scope;
 
-/// A CRD with what was made of it.
+/// A CRD with the resources and the cache that were built from it.
 #[derive(Clone)]
 pub(crate) struct CrdInfo {
     pub object: Arc<CachedObject>,
     pub spec: Arc<Crd>,
     pub crd_state: Arc<CrdState>,
     pub cache: Arc<KindCache>,
-    /// Its objects would be stored among those of a built-in kind: nothing is served.
+    /// Whether the CRD's objects would be stored under a built-in kind's key prefix. Such a CRD is not served.
     pub is_reserved: bool,
     /// The versions that are served, the preferred one first; none before its names are accepted.
     pub served: Vec<Arc<Resource>>,
-    /// The stored version, which clients may not see.
+    /// The resource in its storage version, which is not necessarily served.
     pub stored: Option<Arc<Resource>>,
 }
 
@@ -106,7 +106,8 @@ impl CrdInfo {
         crd
     }
 
-    /// Whether all objects are stored in this version. `status.storedVersions` may have been cut before that was so.
+    /// Returns whether all objects are stored in the version `stored`. Checks the objects too, because `status.storedVersions` may have
+    /// been trimmed too early.
     fn holds_only(&self, stored: &Version, spec: &Value) -> bool {
         let is_in_version = |object: &Arc<CachedObject>| {
             object.field("apiVersion").as_deref() == Some(&stored.api_version)
@@ -145,7 +146,7 @@ impl CrdInfo {
         }
     }
 
-    /// Whether another state of the CRD leads to the same resources.
+    /// Returns whether another revision of the CRD defines the same resources.
     pub fn is_same(&self, value: &Value, object: &CachedObject) -> bool {
         let is = |name| condition(value, name) == Some(true);
         let spec = &self.spec;
@@ -161,7 +162,8 @@ impl CrdInfo {
         same(&["spec"]) && same(&["status", "acceptedNames"]) && same(&["status", "storedVersions"])
     }
 
-    /// Watches outlast the start of a CRD's deletion, so that they see its objects go. Those of a view end with the view.
+    /// Returns whether watches continue under the `next` state of the CRD. They outlast the start of a CRD's deletion, so that they see its
+    /// objects being deleted. Watches of a view end with the view.
     fn hands_watches_to(&self, next: &Self) -> bool {
         next.spec.terminating
             && next.spec.uid == self.spec.uid
@@ -169,7 +171,7 @@ impl CrdInfo {
             && self.has_same_definition(&next.object)
     }
 
-    /// The `next` state of the CRD counts now, or the CRD is gone.
+    /// Marks this state of the CRD as outdated, because `next` replaces it or the CRD was deleted.
     pub fn end(&self, next: Option<&Self>) {
         self.crd_state.end();
         if !next.is_some_and(|next| self.hands_watches_to(next)) {
@@ -183,7 +185,7 @@ impl CrdInfo {
     }
 }
 
-/// The bytes of an object within an object.
+/// Returns the bytes of the nested JSON object at `path`.
 fn part<'o>(whole: &'o [u8], path: &[&str]) -> Option<&'o [u8]> {
     path.iter().try_fold(whole, |within, name| {
         api_machinery::scan::sub_object(within, name)

@@ -11,14 +11,14 @@ use crate::registry::snapshot::Registry;
 use crate::storage::cache::Caches;
 use crate::storage::store::{Compare, Revision};
 
-/// See the module's documentation.
+/// Tracks whether the resources that were built from a CRD are still current.
 #[derive(Debug)]
 pub(crate) struct CrdState {
     /// The CRD's key in the store.
     key: Bytes,
-    /// The newest revision of the CRD at which all that its resources depend on is the same.
+    /// The CRD's latest revision that still defines the same resources.
     revision: AtomicU64,
-    /// Newer resources have replaced these.
+    /// Whether resources built from a newer state of the CRD have replaced those of this state.
     is_outdated: AtomicBool,
     /// The CRD is being deleted.
     is_terminating: bool,
@@ -34,7 +34,7 @@ impl CrdState {
         }
     }
 
-    /// The CRD was written, and nothing changed that matters here.
+    /// Records that the CRD was written at `revision` without a change that affects its resources.
     pub fn goes_on(&self, revision: Revision) {
         self.revision.store(revision, Ordering::Release);
     }
@@ -52,7 +52,7 @@ impl CrdState {
         self.revision.load(Ordering::Acquire)
     }
 
-    /// What must hold for a write.
+    /// Returns the transaction condition that the CRD is unchanged, which guards writes of its objects.
     pub fn unchanged(&self) -> Compare {
         Compare::ModRevision {
             key: self.key.clone(),
@@ -74,10 +74,11 @@ impl CrdState {
         }
     }
 
-    /// After a write that failed because the CRD was another one: learns the newest.
+    /// Catches up with the latest CRDs after a write failed because its CRD had changed.
     ///
     /// # Errors
-    /// Where the resource is no longer what the request was prepared for.
+    ///
+    /// Returns a server timeout if the resource is no longer the one that the request was prepared for.
     pub async fn refresh(
         &self,
         registry: &Registry,
@@ -97,8 +98,11 @@ impl CrdState {
         ))
     }
 
+    /// Checks that the CRD is not being deleted.
+    ///
     /// # Errors
-    /// 403 for a new object of a kind that is being deleted.
+    ///
+    /// Returns 403 for a new object of a kind that is being deleted.
     pub fn require_not_terminating(&self, resource: &Resource, name: &str) -> Result<(), Status> {
         if !self.is_terminating {
             return Ok(());

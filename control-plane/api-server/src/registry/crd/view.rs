@@ -1,8 +1,8 @@
-//! The objects of a custom resource in a version that a webhook makes of the stored ones.
+//! A view: the objects of a custom resource in a version that a webhook converts from the stored objects.
 //!
-//! They are in a cache of their own that tracks the one of the stored objects. So many objects are converted by one call, a
-//! change once for all who watch, and whoever reads finds them like those of any other kind. It is filled when somebody first
-//! asks for the version.
+//! The view has a cache of its own that follows the cache of the stored objects. So one call converts many objects, a change is converted
+//! once for all watchers, and readers treat the objects like those of any other kind. The cache is filled on the first request for the
+//! version.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -23,14 +23,15 @@ use crate::storage::codec;
 use crate::storage::scope::Scope;
 use crate::storage::store::{Entry, Revision, StoreEvent};
 
-/// Objects that one call converts.
+/// The maximum number of objects in one call to the conversion webhook.
 const BATCH: usize = 500;
-/// Bytes of them, so that the response stays within its limits of bytes and values: a single object may have more.
+/// The maximum size of the objects in one call, so that the response stays within its limits of bytes and values. A single object may be
+/// larger.
 const BATCH_BYTES: usize = 512 << 10;
-/// How long to wait before a webhook is asked again that failed, unless somebody waits for it.
+/// The delay before a failed webhook call is retried. A waiting request triggers the retry sooner.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// See the module's documentation.
+/// The cached objects of a custom resource in a version that a webhook converts from the stored objects.
 pub(crate) struct View {
     /// The objects in this version.
     pub cache: Arc<KindCache>,
@@ -39,19 +40,19 @@ pub(crate) struct View {
     version: Arc<Version>,
     stored: Arc<Version>,
     converter: Arc<Converter>,
-    /// At least up to here the cache is exact.
+    /// The revision up to which the view's cache is known to be current.
     revision: Arc<AtomicU64>,
     progress: watch::Sender<Progress>,
     is_started: AtomicBool,
-    /// Somebody waits.
+    /// Notified when a request waits for the view.
     asked: Notify,
     ended: CancellationToken,
 }
 
-/// How far the cache is.
+/// How far the view's cache has caught up with the stored objects.
 #[derive(Default)]
 struct Progress {
-    /// The newest change of a stored object that is in it; none before it is filled.
+    /// The revision of the latest change that the view's cache contains, or `None` before the cache is filled.
     changed: Option<Revision>,
     failures: u64,
 }
@@ -79,17 +80,18 @@ impl View {
         }
     }
 
-    /// Another state of the CRD counts now.
+    /// Stops the view, because a newer state of the CRD has replaced it.
     pub fn end(&self) {
         self.ended.cancel();
         self.cache.end_watches();
     }
 
-    /// Waits until the cache has what the caches of stored objects have.
+    /// Waits until the view's cache has caught up with the cache of the stored objects.
     ///
     /// # Errors
-    /// 500 where the webhook did not convert what is missing. Its message is not passed on: it may be about an object that the
-    /// caller may not read.
+    ///
+    /// Returns 500 if the webhook failed to convert the missing objects. The webhook's message is withheld, because it may concern an
+    /// object that the caller may not read.
     pub async fn wait_until_fresh(self: &Arc<Self>, caches: &Caches) -> Result<(), Status> {
         if !self.is_started.swap(true, Ordering::AcqRel) {
             tokio::spawn(self.clone().watch_source());
@@ -120,7 +122,7 @@ impl View {
         Status::new(500, Reason::Unknown, message)
     }
 
-    /// The revision that the cache is exact at.
+    /// Returns the revision up to which the view's cache is current.
     pub fn revision(&self, caches: &Caches) -> Revision {
         let revision = caches.revision();
         let wanted = self.source.changed();
@@ -130,10 +132,11 @@ impl View {
         self.revision.load(Ordering::Acquire)
     }
 
-    /// An object of this version as it is stored.
+    /// Converts an object from this version to the storage version.
     ///
     /// # Errors
-    /// Those of the webhook.
+    ///
+    /// Returns the conversion webhook's errors.
     pub async fn to_stored(&self, object: &Value) -> Result<Value, Status> {
         let mut converted = self
             .converter
@@ -144,10 +147,11 @@ impl View {
         Ok(object)
     }
 
-    /// An object as it is stored, in this version.
+    /// Converts an object from the storage version to this version.
     ///
     /// # Errors
-    /// Those of the webhook.
+    ///
+    /// Returns the conversion webhook's errors.
     pub async fn to_version(&self, object: Value) -> Result<Value, Status> {
         let mut objects = self.to_served(vec![object]).await?;
         Ok(objects.pop().unwrap_or_default())
@@ -161,10 +165,11 @@ impl View {
         Ok(objects)
     }
 
-    /// The same for objects with their revisions.
+    /// Converts cached objects from the storage version to this version, keeping their revisions.
     ///
     /// # Errors
-    /// Those of the webhook.
+    ///
+    /// Returns the conversion webhook's errors.
     pub async fn present(
         &self,
         objects: &[Arc<CachedObject>],
@@ -209,7 +214,7 @@ impl View {
         }
     }
 
-    /// Brings changes into the cache; whether they were still of use.
+    /// Converts changes and applies them to the view's cache. Returns `false` if they became stale while the conversion was failing.
     async fn take(&self, changes: Vec<Change>) -> bool {
         let (mut existing, mut events) = (Vec::new(), Vec::new());
         for change in changes {
@@ -253,8 +258,8 @@ impl View {
             .send_modify(|progress| progress.changed = Some(revision));
     }
 
-    /// Converts objects, however long the webhook fails: those who wait are notified of each failure. None if one of them was changed
-    /// meanwhile, perhaps because it could not be converted.
+    /// Converts objects, retrying for as long as the webhook fails and notifying waiting requests of each failure. Returns `None` if one of
+    /// the objects has changed meanwhile, perhaps because it could not be converted.
     async fn convert_with_retries(&self, objects: &[Arc<CachedObject>]) -> Option<Vec<Entry>> {
         let is_newest = |object: &Arc<CachedObject>| {
             let newest = self.source.get(&object.key);
@@ -272,17 +277,18 @@ impl View {
         }
     }
 
-    /// The bytes of a stored object as clients of this version get them.
+    /// Converts the bytes of a stored object to the bytes that clients of this version get.
     ///
     /// # Errors
-    /// Those of the webhook.
+    ///
+    /// Returns the conversion webhook's errors.
     pub async fn shown(&self, stored: &[u8]) -> Result<Bytes, Status> {
         let object = codec::decode(stored)?;
         codec::encode(&self.to_version(object).await?)
     }
 }
 
-/// How many of the first objects one call converts.
+/// Returns how many of the leading objects fit into one call to the webhook.
 fn first_batch(objects: &[Arc<CachedObject>]) -> usize {
     let mut bytes = 0;
     let fits = |object: &&Arc<CachedObject>| {

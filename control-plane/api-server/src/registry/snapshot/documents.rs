@@ -6,7 +6,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
-/// Bytes that are kept of one snapshot's documents. What does not fit in is rebuilt each time.
+/// The maximum total size of the cached documents of one snapshot. A document that does not fit is rebuilt for each request.
 const CACHED_BYTES: usize = 8 << 20;
 
 /// A document with its hash.
@@ -17,7 +17,7 @@ pub(crate) struct Document {
     pub hash: [u8; 32],
 }
 
-/// By name, each with the state that it was made in.
+/// The cached documents by name, each with the state number for which it was built.
 #[derive(Default)]
 pub(super) struct Documents(Mutex<HashMap<String, (u64, Document)>>);
 
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn small_documents_are_made_once() {
+    fn small_documents_are_built_once_and_cached() {
         let documents = Documents::default();
         let made = std::cell::Cell::new(0);
         let ask_at = |state: u64, name: &str, bytes: usize| {

@@ -1,5 +1,4 @@
-//! The schema of a custom resource as server-side apply walks it. Metadata is of the built-in type there, too, also that of
-//! embedded objects.
+//! The schema of a custom resource as server-side apply walks it. Metadata, including that of embedded objects, has the built-in type.
 
 use std::sync::LazyLock;
 

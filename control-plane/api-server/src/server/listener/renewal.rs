@@ -1,5 +1,5 @@
-//! When a client's connection should be reopened: shortly before its certificate ends, when its holder has the next one.
-//! Without this a client that never loses its connection would show an expired certificate for ever.
+//! Decides when a client must reconnect: shortly before its certificate expires, when it has a renewed one. Otherwise a client that never
+//! loses its connection would keep using an expired certificate forever.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -8,12 +8,13 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// Share of a certificate's life after which its holder has renewed it: kubelets do at 70 to 90 percent.
 const RENEWED_AFTER_PERCENT: u64 = 95;
-/// A longer life counts as this: the masters' own certificates are backdated by decades.
+/// The cap on a certificate's lifetime in this calculation, because the masters' own certificates are backdated by decades.
 const LONGEST_LIFE_SECONDS: u64 = 365 * 24 * 3600;
-/// How often the clock is read: it may be stepped. Also how long a connection with an expired certificate lasts.
+/// The interval at which the wall clock is read, because it may jump. Also the lifetime of a connection with an expired certificate.
 const POLL: Duration = Duration::from_secs(5);
 
-/// When the holder has the next certificate, or if that has passed, when this one expires. None without a certificate.
+/// Returns when the client should have renewed its certificate or, if that time has passed, when the certificate expires. Returns `None`
+/// without a certificate.
 pub(super) fn reconnect_at(peer: Option<&PeerCertificates>, now: SystemTime) -> Option<SystemTime> {
     let (_, leaf) = X509Certificate::from_der(peer?.0.first()?).ok()?;
     let start = u64::try_from(leaf.validity().not_before.timestamp()).unwrap_or(0);
@@ -24,7 +25,7 @@ pub(super) fn reconnect_at(peer: Option<&PeerCertificates>, now: SystemTime) -> 
     Some(if now < renewed { renewed } else { end })
 }
 
-/// Waits until the wall clock shows that time; without one, for ever.
+/// Waits until the wall clock reaches `time`, or forever if it is `None`.
 pub(super) async fn wait(time: Option<SystemTime>) {
     let Some(time) = time else {
         return std::future::pending().await;

@@ -1,4 +1,4 @@
-//! A connection whose other end does not read is closed after a while, whatever waits to be sent on it.
+//! Closes a connection whose peer has stopped reading for too long, regardless of the data that is still pending.
 
 use std::io::{Error, ErrorKind, IoSlice, Result};
 use std::pin::Pin;
@@ -17,7 +17,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) struct CutOffStalled<S> {
     stream: S,
     _lasting: ConnectionGuard,
-    /// Runs while a write waits.
+    /// The stall timer, which runs while a write is blocked.
     stalled: Option<Pin<Box<Sleep>>>,
 }
 

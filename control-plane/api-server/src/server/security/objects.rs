@@ -1,5 +1,5 @@
-//! What of security the cluster keeps as objects, made or brought up to date at every start: the default roles and
-//! bindings, and the CAs that aggregated API servers and joining nodes look for.
+//! The security objects that are created or updated at every start: the default roles and bindings, and the CAs that aggregated API servers
+//! and joining nodes look for.
 
 use std::sync::Arc;
 
@@ -14,14 +14,15 @@ use jiff::tz::TimeZone;
 use pki::{Pki, cluster_info, with_ca};
 use serde_json::{Value, json};
 
-/// Objects that are written at the same time, so that the store can flush them together.
+/// The number of objects that are written concurrently, so that the store can flush them together.
 const CONCURRENT: usize = 32;
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 
-/// Makes what is missing and corrects what is out of date. `client` must be a superuser's.
+/// Creates missing security objects and updates outdated ones. `client` must have superuser permissions.
 ///
 /// # Errors
-/// What the first refused write says.
+///
+/// Returns the error of the first rejected write.
 pub async fn ensure_security_objects(
     client: &Client,
     reader: &Arc<dyn ObjectReader>,
@@ -32,10 +33,11 @@ pub async fn ensure_security_objects(
     ensure_cluster_info(client, &**reader, server_url, &pki.ca_pem()).await
 }
 
-/// Those of [`ensure_security_objects`] that kube-apiserver makes by itself.
+/// Ensures the subset of [`ensure_security_objects`] that kube-apiserver itself creates.
 ///
 /// # Errors
-/// What the first refused write says.
+///
+/// Returns the error of the first rejected write.
 pub async fn ensure_api_server_objects(
     client: &Client,
     reader: &Arc<dyn ObjectReader>,
@@ -61,7 +63,7 @@ pub async fn ensure_api_server_objects(
         .map(drop)
 }
 
-/// Gives aggregated roles their rules at once, so that they are good before the controller has run.
+/// Fills in the rules of aggregated roles, so that they work before the aggregation controller has run.
 fn with_aggregated_rules(mut objects: Vec<BootstrapObject>) -> Vec<BootstrapObject> {
     let is_role = |o: &BootstrapObject| o.resource == "clusterroles";
     loop {
@@ -115,7 +117,8 @@ fn config_map(namespace: &str, name: &str, data: Value) -> Value {
     })
 }
 
-/// Since when the use of lasting service-account tokens is noted: what is unused for long enough may go.
+/// Ensures the ConfigMap that records since when the use of legacy service account tokens is tracked. Tokens that stay unused for long
+/// enough may be deleted.
 async fn ensure_token_tracking(client: &Client, reader: &dyn ObjectReader) -> Result<(), Status> {
     let (namespace, name) = (
         "kube-system",
@@ -131,7 +134,7 @@ async fn ensure_token_tracking(client: &Client, reader: &dyn ObjectReader) -> Re
     ensure_config_map(client, reader, &config_map(namespace, name, data)).await
 }
 
-/// What aggregated API servers need to know to believe the front proxy and clients' certificates.
+/// Returns the data that aggregated API servers need to verify the front proxy and client certificates.
 fn authentication_data(pki: &Pki) -> Value {
     json!({
         "client-ca-file": pki.client_ca_pem(),
@@ -144,7 +147,7 @@ fn authentication_data(pki: &Pki) -> Value {
     })
 }
 
-/// One that is there keeps what it says except for the CA, and what was signed.
+/// Ensures the `cluster-info` ConfigMap. An existing one keeps its content and its signatures, and only its CA is updated.
 async fn ensure_cluster_info(
     client: &Client,
     reader: &dyn ObjectReader,
@@ -218,7 +221,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn missing_objects_are_made_and_kept_ones_left_alone() {
+    async fn missing_security_objects_are_created_and_existing_ones_left_alone() {
         let directory = tempfile::tempdir().expect("directory");
         let pki = crate::testing::pki(directory.path());
         let objects = Arc::new(Objects::default());

@@ -1,4 +1,4 @@
-//! A whole API server over TLS: who gets in, who may do what, and what admission makes of it.
+//! Tests authentication, authorization and admission on a whole API server over TLS.
 
 use std::sync::Arc;
 
@@ -144,7 +144,7 @@ impl Cluster {
 }
 
 impl Cluster {
-    /// A token of the service account `default/default`, which is made for it.
+    /// Creates the service account `default/default` and returns a token for it.
     async fn token(&self) -> String {
         let account =
             json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
@@ -168,7 +168,7 @@ impl Cluster {
 }
 
 #[tokio::test]
-async fn callers_are_known_and_limited() {
+async fn callers_are_authenticated_and_authorized() {
     let cluster = Cluster::start().await;
     let nobody = r#"nodes is forbidden: User "system:anonymous" cannot list resource "nodes" in API group "" at the cluster scope"#;
     cluster.refused(None, "/api/v1/nodes", nobody).await;
@@ -209,7 +209,7 @@ async fn callers_are_known_and_limited() {
 }
 
 #[tokio::test]
-async fn a_pod_is_admitted_whole_and_its_node_may_read_its_secrets() {
+async fn a_pod_passes_all_admission_and_its_node_may_read_its_secrets() {
     let cluster = Cluster::start().await;
     let account =
         json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
@@ -252,7 +252,7 @@ async fn a_pod_is_admitted_whole_and_its_node_may_read_its_secrets() {
 }
 
 #[tokio::test]
-async fn a_node_opens_no_secret_by_a_pod_of_its_own() {
+async fn a_node_cannot_gain_access_to_a_secret_through_a_mirror_pod() {
     let cluster = Cluster::start().await;
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "other"}});
     let (secrets, pods) = (

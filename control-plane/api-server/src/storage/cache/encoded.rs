@@ -1,13 +1,13 @@
-//! What is known of an object's protobuf form once somebody has asked for it: the form itself where the budget allows,
-//! else how long it is, which is said before the items of a list. Then it is encoded again for each who reads it.
+//! Caches an object's protobuf encoding after its first use, if the budget allows. Otherwise only its length is cached, which a list must
+//! state before its items, and the object is encoded again for each reader.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use api_machinery::ProtobufObject;
 
-/// Bytes of all forms that are kept, in the whole process.
+/// The maximum total size of the cached protobuf encodings in the process.
 const CACHED_BYTES_LIMIT: usize = 64 << 20;
-/// Bytes of one that is kept: few large objects must not use up the budget of many small ones.
+/// The maximum size of one cached protobuf encoding, so that a few large objects cannot use up the budget of many small ones.
 const OBJECT_BYTES_LIMIT: usize = 64 << 10;
 
 static CACHED_BYTES: AtomicUsize = AtomicUsize::new(0);
@@ -18,11 +18,11 @@ pub(super) struct Encoded {
     pub lengths: Lengths,
 }
 
-/// Bytes of an object as an item of a list.
+/// The protobuf sizes of an object as an item of a list, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Lengths {
     pub whole: usize,
-    /// As `PartialObjectMetadata`.
+    /// The size when encoded as `PartialObjectMetadata`.
     pub metadata: usize,
 }
 

@@ -1,4 +1,4 @@
-//! One change of one object, with the lines that watchers get: made once, on first use, shared by all of them.
+//! One change of one object, with its encoded watch events. Each encoding is built on first use and shared by all watchers.
 
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
@@ -27,10 +27,10 @@ impl EventType {
     }
 }
 
-/// Renditions other than the storage version's JSON that one event keeps (Table, other versions).
+/// The maximum number of encodings that one event caches besides the storage version's JSON (Table, other versions).
 const RENDITIONS_LIMIT: usize = 4;
 
-/// One change.
+/// One change of one cached object.
 #[derive(Debug)]
 pub(crate) struct CacheEvent {
     pub revision: Revision,
@@ -58,7 +58,7 @@ impl CacheEvent {
         }
     }
 
-    /// The state that an event of a type shows, and its bytes.
+    /// Returns the object that a watch event of this type carries, and its bytes.
     pub fn object(&self, event_type: EventType) -> Option<(&Arc<CachedObject>, Bytes)> {
         match event_type {
             EventType::Deleted => self
@@ -95,7 +95,8 @@ impl CacheEvent {
         self.lines[event_type as usize].get_or_init(make).clone()
     }
 
-    /// The event in another form, kept under a number that stands for the form and the type.
+    /// Returns another encoding of the event, building it with `make` on first use. `form` is a cache key that identifies the format and
+    /// the event type.
     pub fn rendition(&self, form: u64, make: impl FnOnce() -> Bytes) -> Bytes {
         let mut kept = self.renditions.lock();
         if let Some((_, bytes)) = kept.iter().find(|(f, _)| *f == form) {
@@ -114,8 +115,8 @@ impl CacheEvent {
     }
 }
 
-/// The current state is in the cache anyway; what watchers get is a copy of it. An object that was read as protobuf before it
-/// changed will be read so again.
+/// Estimates the memory that an event holds. The current object is in the cache anyway, but watchers get a copy of it. An object that was
+/// read as protobuf before the change is expected to be read that way again.
 fn weight(current: Option<&CachedObject>, previous: Option<&CachedObject>) -> usize {
     let json = |object: Option<&CachedObject>| object.map_or(0, |o| o.json_len());
     let protobuf = previous.and_then(CachedObject::known_protobuf_lengths);
@@ -124,7 +125,7 @@ fn weight(current: Option<&CachedObject>, previous: Option<&CachedObject>) -> us
     json(previous) + json(current) + protobuf * states
 }
 
-/// A line of a watch around an object that is encoded already.
+/// Wraps an encoded object in one line of a watch response.
 pub(crate) fn line(event_type: EventType, json: &[u8]) -> Bytes {
     let mut out = BytesMut::with_capacity(json.len() + 32);
     out.put_slice(b"{\"type\":\"");

@@ -25,9 +25,9 @@ use crate::storage::event_ttl::EVENTS_PREFIX;
 use crate::storage::scope::ReadRevision;
 use crate::storage::store::{KeyRange, Revision, Store, StoreError, StoreEvent};
 
-/// Revisions before the newest that are replayed at the start.
+/// The number of most recent revisions that are replayed at startup.
 const PREHISTORY_REVISIONS: Revision = 1000;
-/// Secrets are often large, and a range is held whole until it is packed.
+/// The number of Secrets per range read. Secrets are often large, and a whole range stays in memory until it is packed.
 const SECRETS_PER_RANGE: usize = 100;
 /// How long the feed waits before it retries an unavailable store.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
@@ -38,20 +38,20 @@ pub(crate) struct Caches {
     /// Permits for clients' reads of a range.
     pub(super) range_reads: Semaphore,
     pub parsed: Parsed,
-    /// By key prefix. Those of custom resources are made when their first key or reader comes.
+    /// The caches by key prefix. A custom resource's cache is created when its first key or reader appears.
     kinds: RwLock<BTreeMap<String, Arc<KindCache>>>,
     /// The prefixes of built-in kinds.
     built_in: BTreeSet<String>,
-    /// No key below a prefix without a cache has changed after this revision.
+    /// A revision after which no key has changed under any prefix that has no cache yet.
     loaded: AtomicU64,
-    /// The same as `applied`, for readers that do not wait.
+    /// A copy of `applied`, for readers that do not wait.
     revision: Arc<AtomicU64>,
-    /// The oldest revision whose state is not forgotten.
+    /// The oldest revision whose state has not been compacted.
     oldest: AtomicU64,
     applied: watch::Sender<Revision>,
 }
 
-/// The cache did not get to a revision.
+/// The reason why the caches did not reach a revision.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FeedError {
     #[error("the watch cache is at revision {current}, behind {wanted}")]
@@ -99,13 +99,14 @@ impl Caches {
         self.kinds.read().get(prefix).cloned()
     }
 
-    /// Whether objects below a prefix would be stored among those of a built-in kind. Groups of custom resources have a dot.
+    /// Returns whether objects under this key prefix would be stored among those of a built-in kind. The group of a custom resource always
+    /// contains a dot.
     pub fn is_reserved(&self, prefix: &str) -> bool {
         let is_custom = custom_resource(&format!("{prefix}a")).is_some();
         !is_custom || self.built_in.contains(prefix)
     }
 
-    /// The cache of a prefix, made if nothing has asked for it or been stored in it yet.
+    /// Returns the cache of a key prefix, creating it if it does not exist yet.
     pub fn at_prefix(&self, prefix: &str) -> Arc<KindCache> {
         if let Some(cache) = self.by_prefix(prefix) {
             return cache;
@@ -147,7 +148,7 @@ impl Caches {
         removed
     }
 
-    /// Every change up to this revision is in the caches.
+    /// Returns the revision up to which the caches contain every change.
     pub fn revision(&self) -> Revision {
         self.revision.load(Ordering::Acquire)
     }
@@ -176,7 +177,7 @@ impl Caches {
         }
     }
 
-    /// Waits until the caches hold the state that is asked for.
+    /// Waits until the caches are as recent as `read_revision` requires.
     pub async fn wait_until_fresh(&self, read_revision: ReadRevision) -> Result<(), FeedError> {
         match read_revision {
             ReadRevision::Any => Ok(()),
@@ -188,7 +189,7 @@ impl Caches {
         }
     }
 
-    /// Forgets the states before `revision`, here and in the store.
+    /// Compacts the history before `revision`, in the caches and in the store.
     pub async fn compact(&self, revision: Revision) -> Result<(), StoreError> {
         let done = self.store.compact(revision).await;
         let oldest = match &done {
@@ -275,7 +276,7 @@ impl Caches {
         Ok(at)
     }
 
-    /// The objects of each key prefix. The keys come first, so that the values can be read in short ranges.
+    /// Reads all objects at `revision`, grouped by key prefix. The keys are read first, so that the values can be read in short ranges.
     async fn read_all(&self, revision: Revision) -> Result<BTreeMap<String, Objects>, StoreError> {
         let keys = self
             .store
@@ -372,7 +373,7 @@ pub(crate) fn custom_prefix(group: &str, plural: &str) -> String {
     format!("{STORAGE_ROOT}/{group}/{plural}/")
 }
 
-/// Splits the key of a custom resource, `/registry/GROUP/PLURAL/…`, behind the plural. Only their groups have a dot.
+/// Splits the key of a custom resource, `/registry/GROUP/PLURAL/…`, after the plural. Only the groups of custom resources contain a dot.
 fn custom_resource(key: &str) -> Option<(&str, &str)> {
     let below = key.strip_prefix(STORAGE_ROOT)?.strip_prefix('/')?;
     let (group, rest) = below.split_once('/')?;
@@ -409,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cache_is_removed_after_its_objects_its_changes_and_its_users() {
+    fn a_cache_is_removed_once_it_has_no_objects_history_or_users() {
         let caches = Caches::new(Arc::new(MemoryStore::default()), &KindTable::builtin());
         let prefix = custom_prefix("example.com", "widgets");
         let key = Bytes::from(format!("{prefix}a"));
@@ -461,7 +462,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn objects_below_a_new_prefix_are_there_for_its_first_reader() {
+    async fn first_reader_of_a_new_prefix_sees_its_existing_objects() {
         let store = MemoryStore::default();
         put(&store, "/registry/example.com/widgets/before").await;
         let caches = Arc::new(Caches::new(Arc::new(store.clone()), &KindTable::builtin()));

@@ -1,4 +1,4 @@
-//! The recent changes of one kind, bounded: what watches resume from and what undoes the cache to an older revision.
+//! The bounded history of one kind's recent changes. Watches resume from it, and lists use it to reconstruct older revisions.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -8,17 +8,18 @@ use super::event::CacheEvent;
 use crate::storage::scope::Keys;
 use crate::storage::store::Revision;
 
-/// Changes that one kind remembers at most.
+/// The maximum number of changes in one kind's history.
 const EVENTS_LIMIT: usize = 8192;
-/// Bytes of objects that one kind's changes hold at most, once there are more than [`EVENTS_RETAINED`] of them.
+/// The maximum size of the objects in one kind's history, once it has more than [`EVENTS_RETAINED`] changes.
 const BYTES_LIMIT: usize = 4 << 20;
-/// So many bytes more for each object of the kind: its lists take longer, and must still be followed by a watch.
+/// The extra history size allowed per object of the kind. A list of a large kind takes longer, and a watch must still be able to follow it.
 const BYTES_PER_OBJECT: usize = 256;
-/// Changes that are remembered even beyond that, and after a compaction.
+/// The number of changes that are kept even beyond the byte limit, and after a compaction.
 const EVENTS_RETAINED: usize = 128;
-/// How far beyond the limit of bytes these may go. Objects of a megabyte would otherwise take hundreds for each kind.
+/// The number of bytes by which the retained changes may exceed the byte limit. Without it, objects of a megabyte would take hundreds of
+/// megabytes per kind.
 const RETAINED_BYTES: usize = 4 << 20;
-/// Bytes that they may hold after a compaction, which a quiet kind keeps for good.
+/// The maximum size of the changes that are retained after a compaction, which an idle kind keeps indefinitely.
 const COMPACTED_BYTES: usize = 256 << 10;
 
 /// Recent changes, oldest first.
@@ -26,7 +27,7 @@ const COMPACTED_BYTES: usize = 256 << 10;
 pub(super) struct History {
     events: VecDeque<Arc<CacheEvent>>,
     bytes: usize,
-    /// Every change after this revision is held.
+    /// The revision after which the history contains every change.
     since: Revision,
 }
 
@@ -39,12 +40,12 @@ impl History {
         }
     }
 
-    /// Every change after this revision is held.
+    /// The revision after which the history contains every change.
     pub fn since(&self) -> Revision {
         self.since
     }
 
-    /// `objects` is the size of the kind.
+    /// Appends a change and trims the history to its limits. `objects` is the kind's number of objects.
     pub fn push(&mut self, event: Arc<CacheEvent>, objects: usize) {
         self.bytes += event.weight();
         self.events.push_back(event);
@@ -55,7 +56,8 @@ impl History {
         self.trim(2, |history| history.bytes > bytes_limit + RETAINED_BYTES);
     }
 
-    /// Forgets changes up to `revision`. A kind without `objects` retains none of them: its CRD may be gone for good.
+    /// Drops changes up to `revision`, except for a few retained ones. A kind with no `objects` retains none, because its CRD may have been
+    /// deleted.
     pub fn compact(&mut self, revision: Revision, objects: usize) {
         let retained = if objects == 0 { 0 } else { EVENTS_RETAINED };
         let is_old = |history: &Self| history.events[0].revision <= revision;
@@ -82,7 +84,7 @@ impl History {
         self.events.range(first..)
     }
 
-    /// What differs between now and `revision` among the keys: the state then, none for objects that were not there.
+    /// Returns the state at `revision` of each of the `keys` that has changed since, with `None` for objects that did not exist then.
     pub fn undo(
         &self,
         revision: Revision,

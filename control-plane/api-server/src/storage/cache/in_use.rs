@@ -1,5 +1,5 @@
-//! The objects that readers hold after a read from the store. Further readers get the same copies, so that many slow lists
-//! and watches take the memory of one.
+//! Shares the objects that readers hold after a read from the store. Further readers get the same copies, so that many slow lists and
+//! watches use the memory of one.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -11,12 +11,12 @@ use crate::storage::store::Revision;
 
 type Version = (Arc<str>, Revision);
 
-/// The objects of one kind, by key and revision.
+/// Weak references to the objects of one kind that readers currently hold, by key and revision.
 #[derive(Debug, Default)]
 pub(super) struct InUse(Mutex<HashMap<Version, Weak<CachedObject>>>);
 
 impl InUse {
-    /// The copy of this object that another reader holds, or else this one.
+    /// Returns the copy of this object that another reader already holds, or else `object` itself.
     pub fn share(&self, object: Arc<CachedObject>) -> Arc<CachedObject> {
         let mut all = self.0.lock();
         if all.len() == all.capacity() {

@@ -1,6 +1,6 @@
-//! All objects of one kind, in key order, with their recent changes and those who watch them.
+//! The cache of one kind: its objects in key order, its recent changes and its watchers.
 //!
-//! One writer (the feed), many readers. Every read returns the revision that it is the exact state of.
+//! It has one writer (the feed) and many readers. Every read returns the revision whose exact state it shows.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -29,9 +29,9 @@ pub(crate) struct KindCache {
     pub(super) in_use: InUse,
     state: RwLock<State>,
     watchers: Mutex<Watchers>,
-    /// [`KindCache::changed`], for those who ask at every request.
+    /// A lock-free copy of [`KindCache::changed`], for callers that check it on every request.
     changes: Arc<AtomicU64>,
-    /// Up to where all caches hold every change; shared by all kinds.
+    /// The revision up to which all caches contain every change. Shared by all kinds.
     revision: Arc<AtomicU64>,
 }
 
@@ -41,28 +41,28 @@ struct State {
     history: History,
     /// Revision of the newest change.
     changed: Revision,
-    /// Revision at which objects last got another form than the stored one.
+    /// The revision at which the cached objects were last rewritten to differ from their stored form.
     renewed: Revision,
 }
 
-/// Objects that a list asked for.
+/// The objects that a list request selected, as one page.
 #[derive(Debug, Default)]
 pub(crate) struct Selected {
     pub objects: Vec<Arc<CachedObject>>,
-    /// The objects are the exact state at this revision.
+    /// The revision whose exact state the objects show.
     pub revision: Revision,
-    /// There are more behind the last one.
+    /// Whether more matching objects follow this page.
     pub more: bool,
-    /// How many there are; none where nobody has counted those that match.
+    /// The number of matching objects after this page, or `None` if they were not counted.
     pub remaining: Option<usize>,
 }
 
-/// How much of a scope a list shows. The default is all.
+/// The page of a scope that a list returns. The default is the whole scope.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Page {
-    /// Where it begins, in terms of [`Keys::starting_at`](crate::storage::scope::Keys::starting_at).
+    /// The key at which the page begins, as [`Keys::starting_at`](crate::storage::scope::Keys::starting_at) expects it.
     pub from: String,
-    /// Objects at most; 0 is no limit.
+    /// The maximum number of objects, or 0 for no limit.
     pub limit: usize,
 }
 
@@ -86,12 +86,13 @@ impl KindCache {
         }
     }
 
-    /// If not, it finds no object: they are read through [`Caches`](super::Caches).
+    /// Returns whether this cache holds the objects themselves. If not, it finds no object, and they must be read through
+    /// [`Caches`](super::Caches).
     pub fn holds_objects(&self) -> bool {
         self.layout != Layout::KeysOnly
     }
 
-    /// An entry of the store as an object of this kind.
+    /// Converts an entry of the store to a cached object of this kind.
     pub(super) fn object(&self, entry: &Entry) -> Option<Arc<CachedObject>> {
         let key = std::str::from_utf8(&entry.key)
             .ok()?
@@ -108,7 +109,7 @@ impl KindCache {
         }))
     }
 
-    /// The first key that has `count` objects before it, or objects of `bytes`.
+    /// Returns the first key that is preceded by `count` objects, or by objects that total at least `bytes`.
     pub(super) fn key_after(&self, keys: &Keys, count: usize, bytes: usize) -> Option<String> {
         let mut before = 0;
         for (at, (key, size)) in self.state.read().objects.keys(keys).enumerate() {
@@ -143,7 +144,7 @@ impl KindCache {
         self.state.read().changed
     }
 
-    /// The same, kept up to date.
+    /// Returns a shared counter that always holds the revision of the latest change.
     pub fn changes(&self) -> Arc<AtomicU64> {
         self.changes.clone()
     }
@@ -182,7 +183,7 @@ impl KindCache {
         self.state.read().objects.len()
     }
 
-    /// Where its history begins, if it holds neither objects nor changes.
+    /// Returns the revision at which the history begins, if the cache holds neither objects nor changes.
     pub(super) fn empty_since(&self) -> Option<Revision> {
         let state = self.state.read();
         let is_empty = state.objects.len() == 0 && state.history.after(0).next().is_none();
@@ -194,7 +195,7 @@ impl KindCache {
         self.select(scope, &Page::default()).objects
     }
 
-    /// The newest state.
+    /// Returns a page of the scope's objects at the latest revision.
     pub fn select(&self, scope: &Scope, page: &Page) -> Selected {
         let keys = scope.keys().starting_at(&page.from);
         let state = self.state.read();
@@ -211,7 +212,7 @@ impl KindCache {
         page.filter(candidates, scope, revision)
     }
 
-    /// The state at an older revision; `None` if that is no longer (or not yet) held.
+    /// Returns a page of the scope's objects at an older revision, or `None` if the cache no longer (or not yet) holds that revision.
     pub fn select_at(&self, revision: Revision, scope: &Scope, page: &Page) -> Option<Selected> {
         let keys = scope.keys().starting_at(&page.from);
         let state = self.state.read();
@@ -233,7 +234,7 @@ impl KindCache {
         Some(page.filter(candidates, scope, revision))
     }
 
-    /// A watch of what changes from now on, with the objects that exist now if `initial`.
+    /// Starts a watch of future changes. With `initial`, it first sends the existing objects.
     pub fn watch_from_now(&self, scope: Arc<Scope>, initial: bool) -> Watch {
         let state = self.state.read();
         let revision = self.exact(&state);
@@ -260,10 +261,11 @@ impl KindCache {
         Watch::with_state(scope, watcher, existing, revision)
     }
 
-    /// A watch of the changes after `revision`.
+    /// Starts a watch of the changes after `revision`.
     ///
     /// # Errors
-    /// The oldest revision that can be resumed from, where the changes are no longer all held.
+    ///
+    /// If the history no longer holds all those changes, returns the oldest revision from which a watch can resume.
     pub fn watch_after(&self, revision: Revision, scope: Arc<Scope>) -> Result<Watch, Revision> {
         let state = self.state.read();
         if revision < state.history.since() {
@@ -303,7 +305,8 @@ impl KindCache {
         self.watchers.lock().close();
     }
 
-    /// Gives objects another form, which is no change: no watcher is notified, but nobody can go back to before it either.
+    /// Rewrites the cached objects with `form`. This does not count as a change, so no watcher is notified, but earlier revisions can no
+    /// longer be read or resumed from.
     pub fn renew(&self, form: impl Fn(&CachedObject) -> Option<Arc<CachedObject>>) {
         let objects = self.all(&Scope::everything());
         let renewed: Vec<_> = objects
@@ -337,7 +340,7 @@ impl KindCache {
         self.in_use.shrink();
     }
 
-    /// Ends all watches: those who read them start again, and learn what has become of the kind.
+    /// Ends all watches, so that their clients reconnect and learn the kind's new state.
     pub fn end_watches(&self) {
         self.watchers.lock().close();
     }
@@ -374,7 +377,8 @@ impl KindCache {
         }
     }
 
-    /// What a watcher of a scope must hear of. Only pods are indexed by their node, though other kinds may have such a field.
+    /// Returns which changes a watcher of `scope` must be notified of. Only pods are indexed by their node, though other kinds may have
+    /// such a field.
     fn interest(&self, scope: &Scope) -> Interest {
         match scope.interest() {
             Interest::Node(_) if self.layout != Layout::ByNode => Interest::All,
@@ -382,7 +386,7 @@ impl KindCache {
         }
     }
 
-    /// The revision that the locked state is exact at.
+    /// Returns the revision up to which the locked state is current.
     fn exact(&self, state: &State) -> Revision {
         self.revision.load(Ordering::Acquire).max(state.changed)
     }
@@ -431,7 +435,7 @@ impl KindCache {
 }
 
 impl Page {
-    /// The page of objects that are all meant: the remaining ones are counted.
+    /// Takes one page from objects that all match, and counts the remaining ones.
     pub fn take<'a>(
         &self,
         mut objects: impl Iterator<Item = &'a Arc<CachedObject>>,
@@ -447,7 +451,7 @@ impl Page {
         }
     }
 
-    /// The page of those objects that a scope selects. Not while the cache is locked: this may take long.
+    /// Takes one page of the objects that `scope` selects. This may be slow, so it must not be called while the cache is locked.
     pub fn filter(
         &self,
         objects: impl IntoIterator<Item = Arc<CachedObject>>,
@@ -471,7 +475,8 @@ impl Page {
     }
 }
 
-/// Objects as they were: `past` holds those that differ from now, none for those that were not there.
+/// Returns the objects as they were at an earlier revision. `past` holds those that differ from `now`, with `None` for objects that did not
+/// exist then.
 fn with_past<'a>(
     now: impl Iterator<Item = &'a Arc<CachedObject>>,
     past: BTreeMap<&'a str, Option<&'a Arc<CachedObject>>>,

@@ -14,38 +14,38 @@ use super::packed::Packed;
 use super::type_meta;
 use crate::storage::store::{Entry, Revision};
 
-/// What the resourceVersion is written as.
+/// The JSON text that precedes the value of the resourceVersion.
 const MEMBER: &[u8] = b"\"resourceVersion\":\"";
 
 /// The field by which objects and their watchers are indexed: every node reads its own pods.
 pub(super) const NODE_FIELD: &str = "spec.nodeName";
 
-/// Key and value.
+/// The key and value of a label.
 type Label = (Box<str>, Box<str>);
 
-/// An object of the cache. Everything but its bytes is worked out when first asked for.
+/// A cached object. Everything except its bytes is computed lazily.
 #[derive(Debug)]
 pub(crate) struct CachedObject {
     /// The key below the kind's prefix: `NAMESPACE/NAME`, or `NAME` for cluster-scoped kinds.
     pub key: Arc<str>,
-    /// The JSON, without what is `packed`.
+    /// The object's JSON, without the values that were moved to `packed`.
     text: Bytes,
     packed: Option<Box<Packed>>,
     /// Where the digits of the resourceVersion are in the JSON.
     version_at: (u32, u8),
-    /// Where the members behind `kind` and `apiVersion` begin in the JSON.
+    /// The offset in the JSON of the first member after `kind` and `apiVersion`.
     untyped_at: u32,
     pub revision: Revision,
     labels: OnceLock<Box<[Label]>>,
     /// Where the raw value of [`NODE_FIELD`] is in `text`; empty if there is none.
     node_at: OnceLock<Range<u32>>,
-    /// See [`Parsed`](super::parsed::Parsed).
+    /// The parsed object, while [`Parsed`](super::parsed::Parsed) keeps it cached.
     pub(super) parsed: Mutex<Option<Arc<Value>>>,
     protobuf: OnceLock<Box<Encoded>>,
 }
 
 impl CachedObject {
-    /// `None` if the value is not an object with metadata.
+    /// Creates a cached object from a store entry. Returns `None` if the value is not a JSON object with metadata.
     pub fn new(key: Arc<str>, entry: &Entry) -> Option<Self> {
         let (json, version_at) = splice(&entry.value, entry.mod_revision)?;
         Some(Self {
@@ -62,7 +62,7 @@ impl CachedObject {
         })
     }
 
-    /// Empty for cluster-scoped kinds.
+    /// Returns the object's namespace, which is empty for cluster-scoped kinds.
     pub fn namespace(&self) -> &str {
         self.key
             .split_once('/')
@@ -73,7 +73,7 @@ impl CachedObject {
         self.key.split_once('/').map_or(&self.key, |(_, name)| name)
     }
 
-    /// The same object in less memory. [`Self::field`] then does not see the long values of `data`.
+    /// Packs the object into less memory. Afterwards [`Self::field`] does not see the long values of `data`.
     pub(super) fn pack(mut self) -> Self {
         if let Some((packed, rest)) = Packed::split(&self.text) {
             (self.packed, self.text) = (Some(Box::new(packed)), rest);
@@ -95,12 +95,12 @@ impl CachedObject {
             .map_or(self.text.len(), |packed| packed.json_len)
     }
 
-    /// Where the members behind the opening brace, `kind` and `apiVersion` begin in the JSON.
+    /// Returns the offset in the JSON of the first member after the opening brace, `kind` and `apiVersion`.
     pub fn untyped_at(&self) -> usize {
         self.untyped_at as usize
     }
 
-    /// The object's bytes with another resourceVersion: its last state as a delete event shows it.
+    /// Returns the object's JSON with `revision` as its resourceVersion, as a delete event shows its last state.
     pub fn json_at(&self, revision: Revision) -> Bytes {
         let json = self.json();
         if revision == self.revision {
@@ -116,7 +116,7 @@ impl CachedObject {
         out.freeze()
     }
 
-    /// Key and value, sorted by key.
+    /// Returns the object's labels, sorted by key.
     pub fn labels(&self) -> &[Label] {
         self.labels.get_or_init(|| {
             let raw = scan::find(&self.text, &["metadata", "labels"]).unwrap_or_default();
@@ -160,8 +160,8 @@ impl CachedObject {
         scan::text(&self.text[at.start as usize..at.end as usize])
     }
 
-    /// The object in protobuf form, shared by all who read it so if the budget allows caching it. Empty for bytes that are no
-    /// JSON.
+    /// Returns the object's protobuf encoding, which is shared by all readers if the budget allows caching it. It is empty if the object's
+    /// bytes are not JSON.
     pub fn protobuf(&self) -> Cow<'_, ProtobufObject> {
         let known = self.protobuf.get();
         if let Some(kept) = known.and_then(|encoded| encoded.kept.as_ref()) {
@@ -177,24 +177,24 @@ impl CachedObject {
         ProtobufObject::encode(&self.json()).unwrap_or_default()
     }
 
-    /// How long the protobuf form is. It is encoded for that only once.
+    /// Returns the lengths of the protobuf encoding. The object is encoded at most once for this purpose.
     pub fn protobuf_lengths(&self) -> Lengths {
         let make = || Box::new(Encoded::new(&self.encode()));
         self.protobuf.get_or_init(make).lengths
     }
 
-    /// The same, if somebody has asked for the form.
+    /// Returns the lengths of the protobuf encoding, if the object has been encoded before.
     pub fn known_protobuf_lengths(&self) -> Option<Lengths> {
         self.protobuf.get().map(|encoded| encoded.lengths)
     }
 
-    /// Whether the protobuf form is at hand.
+    /// Returns whether the protobuf encoding is cached.
     pub fn keeps_protobuf(&self) -> bool {
         let known = self.protobuf.get();
         known.is_some_and(|encoded| encoded.kept.is_some())
     }
 
-    /// What the store would hold for another form of the object at the same revision.
+    /// Builds the store entry for `value`, a rewritten form of this object, at the same revision.
     pub fn rewritten(&self, mut value: Value) -> Entry {
         value.remove_field(&["metadata", "resourceVersion"]);
         Entry {
@@ -206,12 +206,12 @@ impl CachedObject {
         }
     }
 
-    /// The parsed object, not kept.
+    /// Parses the object without caching the result.
     pub fn parse(&self) -> Value {
         parse_stored(&self.json()).unwrap_or_default()
     }
 
-    /// The same with `null` for `managedFields`.
+    /// Parses the object with `managedFields` set to `null`.
     pub fn parse_without_managed_fields(&self) -> Value {
         match scan::take_managed_fields(&self.json()) {
             Some((_, rest)) => parse_stored(&rest).unwrap_or_default(),
@@ -220,7 +220,7 @@ impl CachedObject {
     }
 }
 
-/// A stored value with a resourceVersion put in.
+/// Returns a stored value with `revision` inserted as its resourceVersion.
 pub(crate) fn with_resource_version(stored: &[u8], revision: Revision) -> Option<Bytes> {
     splice(stored, revision).map(|(json, _)| json)
 }
@@ -252,7 +252,7 @@ fn with_version(stored: &[u8], revision: Revision) -> Option<(Bytes, (u32, u8))>
     Some((out.freeze(), version_at))
 }
 
-/// Others may have written a resourceVersion into the store; it means nothing there.
+/// Removes the resourceVersion from a stored value. Other writers may have stored one, but it has no meaning there.
 fn without_version(stored: &[u8]) -> Option<Vec<u8>> {
     let mut value = parse_stored(stored)?;
     value
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_spliced_and_taken_out() {
+    fn resource_version_is_inserted_replaced_and_removed() {
         let stored = r#"{"kind":"Pod","metadata":{"name":"b","labels":{"x":"1"}},"spec":{"n":2}}"#;
         let pod = object(stored, 99);
         assert_eq!(
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn the_type_is_left_out_wherever_it_was_stored() {
+    fn kind_and_api_version_can_be_skipped_wherever_they_were_stored() {
         for stored in [
             r#"{"kind":"A","apiVersion":"v1","data":{"kind":"x"},"metadata":{}}"#,
             r#"{"apiVersion":"v1","data":{"kind":"x"},"kind":"A","metadata":{}}"#,
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn small_protobuf_forms_are_kept() {
+    fn small_protobuf_encodings_are_cached() {
         for (length, is_kept) in [(10, true), (100_000, false)] {
             let text = "x".repeat(length);
             let stored = format!(
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_in_the_store_is_ignored() {
+    fn a_stored_resource_version_is_ignored() {
         let pod = object(r#"{"metadata":{"name":"b","resourceVersion":"1"}}"#, 7);
         assert_eq!(
             *pod.json(),
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_object_is_refused() {
+    fn a_value_that_is_not_an_object_is_rejected() {
         for value in ["", "null", "{}", r#"{"metadata":1}"#, "k8s\0abc"] {
             assert!(
                 with_resource_version(value.as_bytes(), 1).is_none(),

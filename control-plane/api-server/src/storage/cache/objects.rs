@@ -6,10 +6,10 @@ use std::sync::Arc;
 use super::CachedObject;
 use crate::storage::scope::Keys;
 
-/// What an object counts for of which the start has read only the key.
+/// The size assumed for an object of which only the key was read at startup.
 const UNKNOWN_SIZE: u32 = 64 << 10;
 
-/// What a cache holds of its kind.
+/// How much of its kind a cache holds in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Layout {
     Whole,
@@ -24,7 +24,7 @@ pub(super) struct Objects {
     layout: Layout,
     by_key: BTreeMap<Arc<str>, Arc<CachedObject>>,
     by_node: BTreeMap<Box<str>, BTreeSet<Arc<str>>>,
-    /// With [`Layout::KeysOnly`], in place of `by_key`: the objects' sizes.
+    /// The size of each object by key. Used instead of `by_key` with [`Layout::KeysOnly`].
     keys: BTreeMap<Box<str>, u32>,
 }
 
@@ -51,7 +51,7 @@ impl Objects {
         self.by_key.get(key)
     }
 
-    /// Each key with the bytes of its object.
+    /// Returns each key in `keys` with the size of its object in bytes.
     pub fn keys(&self, keys: &Keys) -> impl Iterator<Item = (&str, usize)> {
         let held = self
             .by_key
@@ -69,7 +69,7 @@ impl Objects {
         objects.map(|(_, object)| object)
     }
 
-    /// As [`Objects::within`], but where there is an index only those that are bound to `node`.
+    /// Like [`Objects::within`], but returns only the objects bound to `node` if there is a node index.
     pub fn candidates<'a>(
         &'a self,
         keys: &'a Keys,
@@ -83,7 +83,7 @@ impl Objects {
         Box::new(bound.filter_map(|key| self.get(key)))
     }
 
-    /// Returns the object that was held before.
+    /// Inserts an object and returns the one that it replaces.
     pub fn insert(&mut self, object: &Arc<CachedObject>) -> Option<Arc<CachedObject>> {
         if self.layout == Layout::KeysOnly {
             self.keys
@@ -95,12 +95,12 @@ impl Objects {
         previous
     }
 
-    /// For [`Layout::KeysOnly`].
+    /// Inserts a key without its object, for [`Layout::KeysOnly`].
     pub fn insert_key(&mut self, key: &str) {
         self.keys.insert(key.into(), UNKNOWN_SIZE);
     }
 
-    /// Returns the object that was held.
+    /// Removes a key and returns its object, if that was in memory.
     pub fn remove(&mut self, key: &str) -> Option<Arc<CachedObject>> {
         self.keys.remove(key);
         let previous = self.by_key.remove(key)?;

@@ -10,15 +10,15 @@ use base64_simd::engine::Simd;
 use base64_simd::engine::general_purpose::PAD;
 use bytes::Bytes;
 
-/// The kind whose objects are packed.
+/// The key prefix of Secrets, the only kind whose objects are packed.
 pub(super) const SECRETS_PREFIX: &str = "/registry/secrets/";
-/// Shorter values stay text.
+/// The minimum length of a value that is packed. Shorter values stay base64 text.
 const SHORTEST_BYTES: usize = if cfg!(test) { 8 } else { 16 << 10 };
 
-/// It decodes only the spelling that it encodes, so a round trip changes nothing.
+/// The base64 codec. It decodes only the canonical form that it encodes, so a round trip changes nothing.
 static BASE64: LazyLock<Simd> = LazyLock::new(|| Simd::standard(PAD));
 
-/// What was cut out of an object's JSON. The rest is valid JSON, with empty strings in these places.
+/// The long values that were cut out of an object's JSON. The remainder is valid JSON, with empty strings in their places.
 #[derive(Debug)]
 pub(super) struct Packed {
     values: Vec<Decoded>,
@@ -28,14 +28,14 @@ pub(super) struct Packed {
 
 #[derive(Debug)]
 struct Decoded {
-    /// Its offset in the rest.
+    /// The offset of this value in the remaining JSON.
     at: usize,
     bytes: Box<[u8]>,
     twice: bool,
 }
 
 impl Packed {
-    /// The long values and the rest, if there are any.
+    /// Splits JSON into its long values and the remainder. Returns `None` if it has no long values.
     pub fn split(json: &[u8]) -> Option<(Self, Bytes)> {
         if json.len() < SHORTEST_BYTES {
             return None;
@@ -66,7 +66,7 @@ impl Packed {
         })
     }
 
-    /// The JSON that was split.
+    /// Reassembles the original JSON from the packed values and `rest`.
     pub fn join(&self, rest: &[u8]) -> Bytes {
         let (mut json, mut copied) = (Vec::with_capacity(self.json_len), 0);
         for value in &self.values {
@@ -102,7 +102,7 @@ mod tests {
     use crate::storage::cache::CachedObject;
     use crate::storage::store::Entry;
 
-    /// Texts that are base64 or nearly so, and other bytes, encoded up to three times more.
+    /// Generates texts that are valid or almost valid base64, and arbitrary bytes, encoded up to three more times.
     fn text() -> impl Strategy<Value = String> {
         let bytes =
             prop::collection::vec(any::<u8>(), 0..200).prop_map(|bytes| BASE64.encode(bytes));

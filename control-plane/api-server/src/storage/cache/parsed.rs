@@ -1,5 +1,5 @@
-//! Parsed forms of cached objects, shared by the readers inside the API server. One takes ten times the memory of its JSON, so
-//! all are dropped periodically: those in use are parsed again.
+//! Parsed forms of cached objects, shared by the readers inside the API server. A parsed form takes ten times the memory of its JSON, so
+//! all are dropped periodically, and those still in use are parsed again.
 
 use std::sync::{Arc, Weak};
 
@@ -13,7 +13,7 @@ use super::CachedObject;
 pub(crate) struct Parsed(Mutex<Vec<Weak<CachedObject>>>);
 
 impl Parsed {
-    /// The form that the object holds, made by `parse` if there is none.
+    /// Returns the object's cached parsed form, creating it with `parse` if there is none.
     pub fn get(&self, object: &Arc<CachedObject>, parse: fn(&CachedObject) -> Value) -> Arc<Value> {
         let make = || {
             self.0.lock().push(Arc::downgrade(object));

@@ -25,7 +25,7 @@ pub(crate) enum ResumeError {
     Store(StoreError),
 }
 
-/// Batches of changes, oldest first. It ends after an error.
+/// A stream of batches of changes, oldest first. It ends after an error.
 pub(super) type Batches = BoxStream<'static, Result<VecDeque<Arc<CacheEvent>>, ResumeError>>;
 
 struct Replay {
@@ -39,7 +39,8 @@ struct Replay {
 }
 
 impl Caches {
-    /// As [`KindCache::watch_after`], but with the store's history too. Only for a cache of objects as they are stored.
+    /// Like [`KindCache::watch_after`], but falls back on the store's history. Valid only for a cache that holds objects in their stored
+    /// form.
     pub async fn watch_after(
         self: &Arc<Self>,
         cache: &Arc<KindCache>,
@@ -108,7 +109,7 @@ impl Replay {
         Ok(events)
     }
 
-    /// None for a value that is no object.
+    /// Converts a change in the store to a cache event. Returns `None` if the value is not an object.
     fn event(&self, change: &StoreEvent) -> Result<Option<Arc<CacheEvent>>, ResumeError> {
         let is_creation = change
             .current

@@ -1,7 +1,7 @@
 //! Reads from the store what a cache does not hold: Events, and states that are older than its history.
 //!
-//! The store counts every key of a range, whatever the limit. So ranges are cut into short ones at keys that the cache knows;
-//! the objects that are found do not depend on where.
+//! The store counts every key of a range, regardless of the limit. So ranges are split into short ones at keys that the cache knows. The
+//! result does not depend on where they are split.
 
 use std::sync::Arc;
 
@@ -9,15 +9,15 @@ use super::{CachedObject, Caches, KindCache, Page, Selected, Watch};
 use crate::storage::scope::Scope;
 use crate::storage::store::{Revision, StoreError};
 
-/// Keys of one range.
+/// The maximum number of keys in one range read.
 pub(super) const RANGE_KEYS: usize = if cfg!(test) { 3 } else { 1000 };
-/// Bytes of objects at which a range ends sooner.
+/// The total size of objects at which a range read is cut short.
 const RANGE_BYTES: usize = 4 << 20;
-/// Ranges that are read at once. Each is a copy of its own until its objects are shared.
+/// The maximum number of concurrent range reads. Each holds its own copy of the objects until they are shared.
 pub(super) const RANGE_READS: usize = 4;
 
 impl Caches {
-    /// The newest state of one object.
+    /// Reads the latest state of one object from the store.
     pub async fn get_stored(
         &self,
         cache: &KindCache,
@@ -30,7 +30,8 @@ impl Caches {
         Ok(entry.and_then(|entry| cache.object(&entry)))
     }
 
-    /// The state at a revision. Beyond the last range that was read, `remaining` counts the objects that exist now.
+    /// Reads a page of the scope's objects at `revision` from the store. Beyond the last range that was read, `remaining` counts the
+    /// objects that exist now.
     pub async fn select_stored(
         &self,
         cache: &KindCache,

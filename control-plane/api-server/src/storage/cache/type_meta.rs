@@ -7,7 +7,7 @@ fn is_type_meta(name: &[u8]) -> bool {
     matches!(name, b"kind" | b"apiVersion")
 }
 
-/// Where the first other member begins; `None` if one of the two stands behind it.
+/// Returns the offset of the first member other than `kind` and `apiVersion`, or `None` if either of those two comes after it.
 pub(super) fn end(json: &[u8]) -> Option<usize> {
     let mut members = scan::members(json).enumerate();
     let (before, (name, _)) = members.find(|(_, (name, _))| !is_type_meta(name))?;
@@ -18,7 +18,7 @@ pub(super) fn end(json: &[u8]) -> Option<usize> {
     Some(name.as_ptr().addr() - json.as_ptr().addr() - 1)
 }
 
-/// The same object with the two in front.
+/// Returns the object's JSON with `kind` and `apiVersion` moved to the front.
 pub(super) fn moved_to_front(json: &[u8]) -> Vec<u8> {
     let mut members: Vec<_> = scan::members(json).collect();
     members.sort_by_key(|(name, _)| !is_type_meta(name));

@@ -1,4 +1,4 @@
-//! A watch as its reader sees it: what exists, then what changes, and nothing outside its scope.
+//! The reading side of a watch: the existing objects, then the changes, and nothing outside its scope.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::storage::store::Revision;
 pub(crate) struct Watch {
     scope: Arc<Scope>,
     pub(super) existing: std::vec::IntoIter<Arc<CachedObject>>,
-    /// The revision at which `existing` is all that exists; none once that was sent, or if nobody asked.
+    /// The revision at which `existing` is the complete state. `None` once that was sent, or if no initial events were requested.
     pub(super) complete: Option<Revision>,
     watcher: Watcher,
     events: VecDeque<Arc<CacheEvent>>,
@@ -27,18 +27,18 @@ pub(crate) struct Watch {
     failure: Option<ResumeError>,
 }
 
-/// What a watch sends.
+/// One item that a watch sends.
 #[derive(Debug)]
 pub(crate) enum Change {
     /// An object that was there when the watch began.
     Exists(Arc<CachedObject>),
-    /// That was all that existed at this revision.
+    /// Marks the end of the initial objects, which are the complete state at this revision.
     Complete(Revision),
     Event(Arc<CacheEvent>, EventType),
 }
 
 impl Watch {
-    /// With what exists at a revision to be sent first.
+    /// Creates a watch that first sends the objects that exist at `revision`.
     pub(super) fn with_state(
         scope: Arc<Scope>,
         watcher: Watcher,
@@ -64,7 +64,7 @@ impl Watch {
         }
     }
 
-    /// The watcher gets the changes after this revision.
+    /// Returns the revision after which the watcher receives changes.
     pub(super) fn start(&self) -> Revision {
         self.watcher.start()
     }
@@ -73,22 +73,22 @@ impl Watch {
         (self.events, self.replay) = (first, Some(rest));
     }
 
-    /// While this holds, the watch is behind the cache even if nothing waits to be sent.
+    /// Returns whether the watch is still replaying the store's history. It is then behind the cache even if nothing is queued.
     pub fn is_replaying(&self) -> bool {
         self.replay.is_some()
     }
 
-    /// Why the watch was cut off, if the client cannot simply resume.
+    /// Takes the reason why the watch was terminated, if the client cannot simply resume.
     pub fn take_failure(&mut self) -> Option<ResumeError> {
         self.failure.take()
     }
 
-    /// Lets the watch fall much further behind before it is cut off: for informers in this process, which would start over.
+    /// Lets the watch fall much further behind before it is terminated. Meant for in-process informers, which would otherwise list again.
     pub fn allow_lag(&self) {
         self.watcher.allow_lag();
     }
 
-    /// What is there to be sent, without waiting.
+    /// Returns the next queued change, without waiting.
     pub fn next_change(&mut self) -> Option<Change> {
         if let Some(object) = self.existing.next() {
             return Some(Change::Exists(object));
@@ -106,7 +106,7 @@ impl Watch {
         None
     }
 
-    /// Waits until there is more to be sent, once nothing is left. `false`: the watch was cut off.
+    /// Polls for further changes once the queued ones are consumed. Yields `false` if the watch was terminated.
     pub fn poll_more(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         if let Some(replay) = &mut self.replay {
             match ready!(replay.poll_next_unpin(cx)) {

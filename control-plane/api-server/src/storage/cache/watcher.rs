@@ -1,7 +1,7 @@
-//! One watcher's share of the changes: a bounded queue between the feed and the connection that reads it.
+//! The bounded queue of changes between the feed and the connection of one watcher.
 //!
-//! The feed only ever appends; a watcher that lets its queue run full is cut off and starts again from the last
-//! resourceVersion that it saw, so that it delays nobody and holds no memory.
+//! The feed only ever appends. A watcher whose queue fills up is terminated and resumes from the last resourceVersion that it saw, so that
+//! it delays no other watcher and holds no memory.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -14,16 +14,16 @@ use parking_lot::Mutex;
 use super::event::CacheEvent;
 use crate::storage::store::Revision;
 
-/// Changes that wait for one watcher at most.
+/// The maximum number of changes queued for one watcher.
 const QUEUE_LIMIT: usize = 8192;
-/// Bytes of the objects in these changes at most, once more than [`EVENTS_RETAINED`] wait.
+/// The maximum size of the objects queued for one watcher, once more than [`EVENTS_RETAINED`] changes are queued.
 const QUEUE_BYTES_LIMIT: usize = 8 << 20;
-/// Both limits are so many times higher for a watcher that may lag.
+/// The factor by which both queue limits are raised for a watcher that may lag.
 const LAG_FACTOR: usize = 32;
-/// Changes that may wait whatever their size.
+/// The number of changes that may be queued regardless of their size.
 const EVENTS_RETAINED: usize = 16;
 
-/// What a watcher may be interested in, as far as the feed sorts changes by it. Selectors are the watcher's own affair.
+/// The index key by which the feed routes changes to a watcher. The watcher applies its selectors itself.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Interest {
     All,
@@ -38,7 +38,7 @@ pub(crate) enum Interest {
 struct Queue {
     events: VecDeque<Arc<CacheEvent>>,
     bytes: usize,
-    /// The watcher is cut off: it was too slow, or the cache started over.
+    /// Whether the watcher was terminated, because it was too slow or the cache was reloaded.
     closed: bool,
     may_lag: bool,
 }
@@ -47,24 +47,24 @@ struct Queue {
 struct Shared {
     queue: Mutex<Queue>,
     waker: AtomicWaker,
-    /// Changes up to here are no news.
+    /// The revision up to which changes are skipped for this watcher.
     start: Revision,
 }
 
-/// The reading end. Dropping it ends the watch.
+/// The receiving end of a watcher's queue. Dropping it ends the watch.
 #[derive(Debug)]
 pub(crate) struct Watcher(Arc<Shared>);
 
-/// What is there to read.
+/// The result of polling a watcher's queue.
 #[derive(Debug)]
 pub(crate) enum WatcherEvents {
     Events(VecDeque<Arc<CacheEvent>>),
-    /// Nothing more will come.
+    /// The watcher was terminated, and no more events will arrive.
     Closed,
 }
 
 impl Watcher {
-    /// It gets the changes after this revision.
+    /// Returns the revision after which this watcher receives changes.
     pub fn start(&self) -> Revision {
         self.0.start
     }
@@ -73,7 +73,7 @@ impl Watcher {
         self.0.queue.lock().may_lag = true;
     }
 
-    /// Takes all that waits.
+    /// Polls the queue and takes all queued events.
     pub fn poll(&self, cx: &mut Context<'_>) -> Poll<WatcherEvents> {
         if let Some(events) = self.take() {
             return Poll::Ready(events);
@@ -97,7 +97,7 @@ impl Watcher {
 pub(super) struct Watchers {
     by_interest: HashMap<Interest, Vec<Weak<Shared>>>,
     len: usize,
-    /// `len` after the last sweep.
+    /// The value of `len` after the last sweep of dropped watchers.
     swept: usize,
 }
 
@@ -147,7 +147,7 @@ impl Watchers {
         }
     }
 
-    /// Forgets watchers that are gone although no change has revealed it.
+    /// Removes dropped watchers that no change has detected yet.
     fn sweep(&mut self) {
         self.by_interest.retain(|_, watchers| {
             watchers.retain(|w| w.strong_count() > 0);
@@ -157,7 +157,7 @@ impl Watchers {
         self.swept = self.len;
     }
 
-    /// Cuts everyone off.
+    /// Terminates all watchers.
     pub fn close(&mut self) {
         for watcher in self
             .by_interest
@@ -173,7 +173,7 @@ impl Watchers {
 }
 
 impl Shared {
-    /// Whether the watcher still takes part.
+    /// Queues an event for the watcher, and returns whether the watcher is still active.
     fn push(&self, event: &Arc<CacheEvent>) -> bool {
         if event.revision <= self.start {
             return true;

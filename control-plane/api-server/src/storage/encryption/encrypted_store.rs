@@ -1,8 +1,7 @@
-//! A [`Store`] that encrypts and decrypts the values of some keys on their way, and passes everything else by.
+//! A [`Store`] that encrypts and decrypts the values of some keys, and passes everything else through.
 //!
-//! Every write of a encrypted value also requires that the ring is still the one that encrypted it: a key that was taken out of
-//! use is never used again, on no master, however late the master hears of it. A key that is not known is looked up in the
-//! store before a read fails.
+//! Every write of an encrypted value is conditional on the key ring being unchanged. So no master ever uses a retired key again, however
+//! late it learns of the change. An unknown key is looked up in the store before a read fails.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,10 +20,10 @@ use crate::storage::store::{
     TxnResult, WatchBatch,
 };
 
-/// How often a write is tried whose ring changes under it; a ring changes a few times in a year.
+/// The maximum number of attempts for a write during which the key ring changes. A ring changes a few times a year.
 const RING_CHANGES_LIMIT: usize = 8;
 
-/// See the module's documentation. Cheap to clone.
+/// A [`Store`] wrapper that encrypts Secrets on write and decrypts them on read. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct EncryptedStore(Arc<Shared>);
 
@@ -32,15 +31,16 @@ struct Shared {
     store: Arc<dyn Store>,
     root_path: PathBuf,
     ring: ArcSwap<KeyRing>,
-    /// One rotation at a time in this process; others are kept out by the store.
+    /// Allows one rotation at a time in this process. The store excludes rotations by other processes.
     rotating: tokio::sync::Mutex<()>,
 }
 
 impl EncryptedStore {
-    /// Reads the ring of the store, or makes it with the root key's file where there is none yet.
+    /// Reads the store's key ring, or creates it and the root key file if there is none yet.
     ///
     /// # Errors
-    /// When the root key is missing or another one, or the store does not respond.
+    ///
+    /// Fails if the root key is missing or wrong, or the store does not respond.
     pub async fn open(store: Arc<dyn Store>, root_path: &Path) -> Result<Self, EncryptionError> {
         let ring = match store.get(RING_KEY.as_bytes()).await?.0 {
             Some(entry) => decode(&entry, root_path)?,
@@ -66,7 +66,7 @@ impl EncryptedStore {
         self.0.ring.load_full()
     }
 
-    /// The ring as the store holds it now.
+    /// Reloads the key ring from the store and returns it.
     pub(super) async fn refresh(&self) -> Result<KeyRing, EncryptionError> {
         let entry = self.inner().get(RING_KEY.as_bytes()).await?.0;
         let entry =
@@ -88,7 +88,7 @@ impl EncryptedStore {
         Ok(())
     }
 
-    /// Puts the ring that succeeds the one at `ring.revision`. Returns whether that was still the ring.
+    /// Stores `ring` as the successor of the key ring at `ring.revision`. Returns `false` if the stored ring has changed since.
     pub(super) async fn replace_ring(&self, ring: KeyRing) -> Result<bool, EncryptionError> {
         let roots = roots(&self.0.root_path)?;
         self.inner().keep_root_keys().await?;
@@ -97,7 +97,7 @@ impl EncryptedStore {
         Ok(replaced)
     }
 
-    /// Decrypts an entry in place. One that cannot be decrypted stays as it is: nobody will read it as an object.
+    /// Decrypts an entry in place. An entry that cannot be decrypted is left unchanged, and will not parse as an object.
     async fn decrypt_entry(&self, entry: &mut Entry) -> Result<(), StoreError> {
         if !is_encrypted(&entry.key) {
             return Ok(());
@@ -126,7 +126,7 @@ impl EncryptedStore {
         Ok(())
     }
 
-    /// The same transaction with encrypted values, bound to the ring that encrypted them.
+    /// Returns the transaction with its values encrypted, made conditional on the key ring that encrypted them.
     fn encrypt(&self, txn: &Txn) -> (Txn, Revision) {
         let ring = self.ring();
         let mut encrypted = txn.clone();
@@ -173,7 +173,7 @@ impl EncryptedStore {
         Err(StoreError::Unavailable(why.into()))
     }
 
-    /// Drops the keys that only forgotten history needed.
+    /// Drops the data keys that only the history before `revision`, now compacted, needed.
     async fn forget_keys(&self, revision: Revision) -> Result<(), EncryptionError> {
         let unused = |ring: &KeyRing| ring.keys.iter().any(|k| k.unused_since.is_some());
         if !unused(&self.ring()) {
@@ -209,7 +209,7 @@ pub(super) fn decode(entry: &Entry, root_path: &Path) -> Result<KeyRing, Encrypt
     })
 }
 
-/// The first ring of a store; that of another master, if it is faster.
+/// Creates the first key ring of a store, or returns another master's ring if that was stored first.
 async fn found(store: &dyn Store, root_path: &Path) -> Result<KeyRing, EncryptionError> {
     let roots = match root::read(root_path)? {
         Some(roots) => roots,

@@ -11,10 +11,11 @@ use super::{EncryptionError, RING_KEY, is_encrypted, ring_file, root};
 pub struct InitialKeys(KeyRing);
 
 impl InitialKeys {
-    /// Writes a new root key to its file. Also returns the key and value of the ring, which the store must get.
+    /// Writes a new root key to its file. Also returns the key and value of the key ring, which the caller must put in the store.
     ///
     /// # Errors
-    /// When the file cannot be written.
+    ///
+    /// Fails if the file cannot be written.
     pub fn create(root_path: &Path) -> Result<(Self, (Bytes, Bytes)), EncryptionError> {
         let ring = KeyRing::first();
         let stored = ring_file::encode(&ring, &root::create(root_path)?);

@@ -1,6 +1,6 @@
-//! The data keys: the first one encrypts, all decrypt. An old one is kept until no revision that can still be read needs it.
+//! The ring of data keys: the first key encrypts, and all keys decrypt. An old key is kept until no readable revision needs it.
 //!
-//! Pure: what a ring says about values, and which ring succeeds which.
+//! The logic is pure: it decrypts and classifies values, and computes a ring's successor.
 
 use bytes::Bytes;
 
@@ -11,21 +11,21 @@ use crate::storage::store::Revision;
 #[derive(Debug)]
 pub(super) struct RingKey {
     pub(super) key: AesGcmKey,
-    /// From this revision on no value is encrypted under it; none while there may be some.
+    /// The revision from which no value is encrypted under this key, or `None` while some may be.
     pub(super) unused_since: Option<Revision>,
 }
 
 /// All keys at one revision of the store.
 #[derive(Debug)]
 pub(super) struct KeyRing {
-    /// Never empty.
+    /// The data keys, with the encrypting key first. Never empty.
     pub(super) keys: Vec<RingKey>,
     /// The modification revision of the ring itself.
     pub(super) revision: Revision,
 }
 
 impl KeyRing {
-    /// A new cluster's.
+    /// Creates the first key ring of a new cluster.
     pub(super) fn first() -> Self {
         Self {
             keys: vec![fresh(1)],
@@ -42,7 +42,7 @@ impl KeyRing {
             .key
     }
 
-    /// The plain value; a plain one as it is.
+    /// Decrypts a stored value. A plaintext value is returned unchanged.
     pub(super) fn decrypt(&self, key: &[u8], value: &Bytes) -> Result<Bytes, DecryptError> {
         let Some((name, encrypted)) = parts(value)? else {
             return Ok(value.clone());
@@ -54,7 +54,7 @@ impl KeyRing {
             .decrypt(key, encrypted)
     }
 
-    /// Whether a stored value is as it would be written now.
+    /// Returns whether a stored value is encrypted under the primary key.
     pub(super) fn is_current(&self, value: &[u8]) -> bool {
         matches!(parts(value), Ok(Some((name, _))) if name == self.primary().name)
     }
@@ -64,7 +64,7 @@ impl KeyRing {
         self.keys[1..].iter().any(|k| k.unused_since.is_none())
     }
 
-    /// With a new key in front.
+    /// Returns the ring with a new primary key in front.
     pub(super) fn with_new_key(mut self) -> Self {
         let number = |k: &RingKey| k.key.name.strip_prefix("key")?.parse::<u64>().ok();
         let last = self.keys.iter().filter_map(number).max().unwrap_or(0);
@@ -72,7 +72,7 @@ impl KeyRing {
         self
     }
 
-    /// With every key but the first unused since `revision`, where it was not before.
+    /// Marks every key except the first as unused since `revision`, unless it is marked already.
     pub(super) fn with_old_keys_unused(mut self, revision: Revision) -> Self {
         for old in &mut self.keys[1..] {
             old.unused_since.get_or_insert(revision);
@@ -80,7 +80,7 @@ impl KeyRing {
         self
     }
 
-    /// Without the keys that only history before `revision` needs; none if there are no such.
+    /// Removes the keys that only the history before `revision` needs. Returns `None` if there are no such keys.
     pub(super) fn without_history_before(mut self, revision: Revision) -> Option<Self> {
         let before = self.keys.len();
         self.keys
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_come_and_go_in_order() {
+    fn data_keys_are_added_retired_and_dropped_in_order() {
         let ring = KeyRing::first();
         let old = ring.primary().encrypt(b"/a", b"x");
         assert!(ring.is_current(&old) && !ring.is_rotating());

@@ -6,11 +6,12 @@ use super::encrypted_store::decode;
 use super::{EncryptionError, RING_KEY, is_encrypted, is_history};
 use crate::storage::store::Entry;
 
-/// Decrypts all entries of a store in place, and drops the history of Secrets.
-/// Without the root key's file it removes the encrypted ones instead.
+/// Decrypts all entries of a store in place, and drops the history of Secrets. Without a root key file, it removes the encrypted entries
+/// instead.
 ///
 /// # Errors
-/// When the root key is another one, or a value cannot be decrypted.
+///
+/// Fails if the root key is wrong or a value cannot be decrypted.
 pub fn decrypt_entries(
     entries: &mut Vec<Entry>,
     root_path: Option<&Path>,

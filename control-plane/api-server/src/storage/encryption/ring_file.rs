@@ -52,7 +52,7 @@ pub(super) fn encode(ring: &KeyRing, roots: &[AesGcmKey]) -> Bytes {
     root.encrypt(RING_KEY.as_bytes(), &json)
 }
 
-/// Opens the ring with any of the root keys.
+/// Decrypts and parses the key ring with any of the root keys.
 pub(super) fn decode(entry: &Entry, roots: &[AesGcmKey]) -> Result<KeyRing, RingError> {
     let content = |reason: String| RingError::Content(reason);
     let (name, encrypted) =

@@ -10,7 +10,7 @@ use pki::files;
 use super::EncryptionError;
 use super::transformer::{AesGcmKey, SECRET_BYTES};
 
-/// The root keys of a file; none if there is no file.
+/// Reads the root keys from a file. Returns `None` if the file does not exist.
 pub(super) fn read(path: &Path) -> Result<Option<Vec<AesGcmKey>>, EncryptionError> {
     let Some(text) = files::read_if_there(path).map_err(file_error)? else {
         return Ok(None);
@@ -32,7 +32,7 @@ pub(super) fn read(path: &Path) -> Result<Option<Vec<AesGcmKey>>, EncryptionErro
     Ok(Some(keys))
 }
 
-/// Makes the file with one new key.
+/// Creates the root key file with one new key.
 pub(super) fn create(path: &Path) -> Result<Vec<AesGcmKey>, EncryptionError> {
     let key = AesGcmKey::random("root1".into());
     let line = format!("{}:{}\n", key.name, STANDARD.encode(key.secret()));

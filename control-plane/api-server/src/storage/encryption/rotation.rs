@@ -1,6 +1,6 @@
-//! A change of the data key, in steps that may each be the last: a new key is put in front, every value that is not encrypted
-//! under it is written again, and only when none is left the old keys are marked as unused. Compaction of the history that
-//! needs them drops them. Called again after it was interrupted, it goes on where it stopped.
+//! Rotates the data key, in steps after each of which it can safely be interrupted. A new primary key is added, every value that is not
+//! encrypted under it is rewritten, and only then are the old keys marked as unused. They are dropped when the history that needs them is
+//! compacted. An interrupted rotation resumes when it is called again.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::storage::store::{Compare, Entry, KeyRange, Op, Revision, Store, Txn};
 
 /// Entries that one read fetches.
 const PAGE_ENTRIES: usize = 100;
-/// Values that are written at the same time, so that the store can flush them together.
+/// The number of values that are written concurrently, so that the store can flush them together.
 const CONCURRENT: usize = 16;
 
 /// What `xebec secrets-encrypt status` shows.
@@ -24,22 +24,26 @@ const CONCURRENT: usize = 16;
 #[serde(rename_all = "camelCase")]
 pub(crate) struct EncryptionStatus {
     pub keys: Vec<KeyStatus>,
-    /// Stored values by the name of the key that encrypted them; under `identity` those that are plain.
+    /// The number of stored values by the name of the key that encrypted them. Plaintext values are counted under `identity`.
     pub values: BTreeMap<String, usize>,
 }
 
-/// One key.
+/// The status of one data key.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct KeyStatus {
     pub name: String,
-    /// `Active`: encrypts. `Opening`: values may still be encrypted under it. `History`: only old revisions need it.
+    /// The key's state: `Active` (it encrypts), `Opening` (values may still be encrypted under it) or `History` (only old revisions need
+    /// it).
     pub state: &'static str,
 }
 
 impl EncryptedStore {
+    /// Returns the data keys and the number of values encrypted under each.
+    ///
     /// # Errors
-    /// When the store does not respond.
+    ///
+    /// Fails if the store does not respond.
     pub async fn status(&self) -> Result<EncryptionStatus, EncryptionError> {
         let ring = self.refresh().await?;
         let at = self.inner().read_index().await?;
@@ -70,10 +74,11 @@ impl EncryptedStore {
         })
     }
 
-    /// Changes the data key and writes every encrypted value again. Ends an interrupted change instead, where there is one.
+    /// Adds a new data key and re-encrypts every encrypted value. If a rotation was interrupted, completes that one instead.
     ///
     /// # Errors
-    /// When the store fails on the way: everything stays readable, and calling again goes on.
+    ///
+    /// Fails if the store fails. Everything stays readable, and another call resumes the rotation.
     pub async fn rotate(&self) -> Result<EncryptionStatus, EncryptionError> {
         let _one = self.rotating().lock().await;
         let mut ring = self.refresh().await?;
@@ -89,7 +94,7 @@ impl EncryptedStore {
         self.status().await
     }
 
-    /// Writes again what is not encrypted under the ring's first key. Returns a revision at which everything is.
+    /// Re-encrypts all values that are not encrypted under the ring's first key. Returns a revision at which all values are.
     async fn rewrite(&self, ring: &KeyRing) -> Result<Revision, EncryptionError> {
         // Whatever is written after this revision is bound to this ring, or a newer one.
         let at = self.inner().read_index().await?;
@@ -103,7 +108,7 @@ impl EncryptedStore {
         }
     }
 
-    /// Runs `work` on the entries of a revision that the ring would encrypt otherwise; returns how many there were.
+    /// Runs `work` on each entry at revision `at` that is not encrypted under the ring's primary key, and returns their number.
     async fn each_old<W, F>(
         &self,
         ring: &KeyRing,
@@ -130,7 +135,7 @@ impl EncryptedStore {
         Ok(count)
     }
 
-    /// Unless somebody else has written it since: then it is encrypted under the new key already.
+    /// Re-encrypts an entry, unless another writer has changed it since, in which case it already uses the new key.
     async fn write_again(&self, entry: Entry) -> Result<(), EncryptionError> {
         let key = entry.key.clone();
         let op = match self.ring().decrypt(&entry.key, &entry.value) {

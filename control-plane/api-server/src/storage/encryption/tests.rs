@@ -1,4 +1,4 @@
-//! Encryption over a store in memory: what is stored, who can read it, and changes of keys at every point.
+//! Tests encryption over an in-memory store: what is stored, who can read it, and key rotations at every stage.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -84,7 +84,7 @@ async fn secrets_are_encrypted_and_others_are_not() {
 }
 
 #[tokio::test]
-async fn plain_values_are_read_and_moved_ones_are_not() {
+async fn plaintext_is_readable_and_ciphertext_moved_to_another_key_is_not() {
     let master = master().await;
     put(&master.memory, SECRET, "{\"old\":1}").await;
     assert_eq!(get(&master.encrypted, SECRET).await, "{\"old\":1}");
@@ -142,7 +142,7 @@ async fn a_rotation_leaves_nothing_under_the_old_key() {
 }
 
 #[tokio::test]
-async fn an_interrupted_rotation_is_ended_by_the_next() {
+async fn an_interrupted_rotation_is_completed_by_the_next() {
     let master = master().await;
     put(&master.encrypted, SECRET, "{\"a\":1}").await;
     let ring = master.encrypted.refresh().await.expect("ring");
@@ -200,7 +200,7 @@ async fn a_master_that_is_behind_writes_under_the_new_key() {
 }
 
 #[tokio::test]
-async fn without_its_root_key_a_store_is_refused() {
+async fn opening_a_store_without_its_root_key_fails() {
     let master = master().await;
     let elsewhere = tempfile::tempdir().expect("directory");
     let missing = open(&master.memory, elsewhere.path()).await.err();
@@ -220,7 +220,7 @@ async fn without_its_root_key_a_store_is_refused() {
 }
 
 #[tokio::test]
-async fn the_root_key_is_changed_by_its_file() {
+async fn the_root_key_is_rotated_by_editing_its_file() {
     let master = master().await;
     put(&master.encrypted, SECRET, "{\"a\":1}").await;
     let path = master.directory.path().join("encryption.key");
@@ -236,7 +236,7 @@ async fn the_root_key_is_changed_by_its_file() {
 }
 
 #[tokio::test]
-async fn an_unknown_key_is_an_error_and_not_an_absence() {
+async fn a_value_under_an_unknown_data_key_is_an_error_rather_than_missing() {
     let master = master().await;
     let foreign = KeyRing::first().with_new_key();
     let value = foreign.primary().encrypt(SECRET.as_bytes(), b"{}");

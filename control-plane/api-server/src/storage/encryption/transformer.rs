@@ -1,6 +1,6 @@
-//! One named AES-256-GCM key, and the form in which Kubernetes writes a encrypted value:
-//! `k8s:enc:aesgcm:v1:NAME:` and then nonce, ciphertext and tag. The store's key is authenticated with the value, so that a
-//! encrypted value means nothing under another key.
+//! One named AES-256-GCM key, and the format in which Kubernetes writes an encrypted value: `k8s:enc:aesgcm:v1:NAME:` followed by nonce,
+//! ciphertext and tag. The storage key is authenticated with the value, so that an encrypted value cannot be decrypted under another
+//! storage key.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/value/encrypt/aes`.
 
@@ -9,7 +9,7 @@ use std::fmt;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use bytes::Bytes;
 
-/// What every encrypted value begins with, whatever encrypted it.
+/// The prefix of every encrypted value, whichever provider encrypted it.
 const ENCRYPTED_MARK: &[u8] = b"k8s:enc:";
 const PREFIX: &[u8] = b"k8s:enc:aesgcm:v1:";
 pub(super) const SECRET_BYTES: usize = 32;
@@ -21,7 +21,7 @@ pub(super) struct AesGcmKey {
     aead: LessSafeKey,
 }
 
-/// Why a encrypted value cannot be decrypted.
+/// The reason why an encrypted value cannot be decrypted.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum DecryptError {
     #[error("the value is encrypted with unknown key {0:?}")]
@@ -72,7 +72,7 @@ impl AesGcmKey {
         encrypted.into()
     }
 
-    /// Decrypts what follows the key's name.
+    /// Decrypts the part of a stored value that follows the key's name. `key` is the storage key.
     pub(super) fn decrypt(&self, key: &[u8], encrypted: &[u8]) -> Result<Bytes, DecryptError> {
         let (nonce, body) = encrypted
             .split_at_checked(NONCE_LEN)
@@ -98,10 +98,11 @@ impl fmt::Debug for AesGcmKey {
     }
 }
 
-/// The name of the key that encrypted a value and the ciphertext; none for a plain value.
+/// Splits an encrypted value into its key's name and the ciphertext. Returns `None` for a plaintext value.
 ///
 /// # Errors
-/// When it is encrypted by a means that is not known here.
+///
+/// Fails if the value was encrypted by an unsupported provider.
 pub(super) fn parts(value: &[u8]) -> Result<Option<(&str, &[u8])>, DecryptError> {
     if !value.starts_with(ENCRYPTED_MARK) {
         return Ok(None);
@@ -142,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn the_form_is_upstreams() {
+    fn the_encrypted_format_matches_upstream() {
         // By another implementation: the key 00..1f, the nonce 00..0b, then ciphertext and tag.
         let secret: [u8; 32] = std::array::from_fn(|i| i as u8);
         let key = AesGcmKey::new("k".into(), secret);

@@ -1,4 +1,4 @@
-//! A part of a kind's keys that are contiguous. A key is `NAMESPACE/NAME`, or `NAME` for cluster-scoped kinds.
+//! A contiguous range of a kind's keys. A key is `NAMESPACE/NAME`, or `NAME` for cluster-scoped kinds.
 
 use std::ops::Bound;
 
@@ -6,19 +6,19 @@ use bytes::Bytes;
 
 use crate::storage::store::KeyRange;
 
-/// The keys from `start` on and before `end`.
+/// The range of keys from `start` (inclusive) to `end` (exclusive).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Keys {
-    /// What all of them begin with: `NAMESPACE/`, or nothing.
+    /// The common prefix of all keys in the range: `NAMESPACE/`, or empty.
     prefix: String,
     start: String,
-    /// Empty: there is none.
+    /// The exclusive upper bound, or empty if the range is unbounded.
     end: String,
     is_object: bool,
 }
 
 impl Keys {
-    /// Those in a namespace; all if it is empty.
+    /// Returns the keys in a namespace, or all keys if `namespace` is empty.
     pub fn in_namespace(namespace: &str) -> Self {
         let (prefix, end) = match namespace {
             "" => Default::default(),
@@ -33,7 +33,7 @@ impl Keys {
         }
     }
 
-    /// The one of these that belongs to the object `name`.
+    /// Narrows the range to the key of the object `name`.
     pub fn of_object(self, name: &str) -> Self {
         let start = format!("{}{name}", self.prefix);
         Self {
@@ -44,7 +44,7 @@ impl Keys {
         }
     }
 
-    /// Those that do not sort before `from`, a key without these keys' prefix.
+    /// Narrows the range to the keys that do not sort before `from`, which is a key without the range's prefix.
     pub fn starting_at(&self, from: &str) -> Self {
         let mut start = format!("{}{from}", self.prefix).max(self.start.clone());
         if !self.end.is_empty() {
@@ -56,12 +56,12 @@ impl Keys {
         }
     }
 
-    /// One of the keys without what all begin with.
+    /// Returns `key` without the range's common prefix.
     pub fn relative<'k>(&self, key: &'k str) -> &'k str {
         key.strip_prefix(&self.prefix).unwrap_or(key)
     }
 
-    /// The only key, where there can be but one.
+    /// Returns the only key, if the range can hold just one.
     pub fn object(&self) -> Option<&str> {
         self.is_object.then_some(self.start.as_str())
     }
@@ -70,7 +70,7 @@ impl Keys {
         key >= self.start.as_str() && (self.end.is_empty() || key < self.end.as_str())
     }
 
-    /// For a map that is sorted by key.
+    /// Returns the range's bounds, for use with a map that is sorted by key.
     pub fn bounds(&self) -> (Bound<&str>, Bound<&str>) {
         let end = match self.end.as_str() {
             "" => Bound::Unbounded,
@@ -79,7 +79,7 @@ impl Keys {
         (Bound::Included(&self.start), end)
     }
 
-    /// In the store, where the kind's keys begin with `kind`.
+    /// Returns the corresponding range in the store, where the kind's keys have the prefix `kind`.
     pub fn in_store(&self, kind: &str) -> KeyRange {
         KeyRange {
             start: Bytes::from(format!("{kind}{}", self.start)),
@@ -100,9 +100,9 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Whatever a client says where to begin, it gets keys of its own scope, and each way to ask names the same.
+        /// Whatever start key a client sends, it gets only keys of its own scope, and all ways to query the range agree.
         #[test]
-        fn all_ways_to_ask_name_the_same_keys(
+        fn all_ways_to_query_a_key_range_agree(
             keys in prop::collection::btree_set("[a-b.0-]{1,3}/[a-b.0-]{1,3}", 0..40),
             namespace in "[a-b.0-]{0,3}",
             name in proptest::option::of("[a-b.0-]{1,3}"),

@@ -6,22 +6,22 @@ use api_machinery::{FieldRef, FieldSelector, Kind, Status};
 
 use crate::storage::cache::CachedObject;
 
-/// See the module's documentation. The default selects everything.
+/// A field selector compiled to one rule per field. The default selects everything.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Fields(Vec<Rule>);
 
-/// All that a selector says of one field.
+/// All requirements of a selector on one field.
 #[derive(Clone, Debug)]
 struct Rule {
     selected: SelectedField,
-    /// The value must be this one. Of several the first is kept, and `contradicts` set.
+    /// The value that the field must equal. If the selector requires several, the first is kept and `contradicts` is set.
     equal: Option<String>,
     contradicts: bool,
-    /// And none of these.
+    /// The values that the field must not have.
     unequal: BTreeSet<String>,
 }
 
-/// What is cheap to look up comes first.
+/// A field that a selector names. The variants are ordered so that the cheapest to look up come first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum SelectedField {
     Name,
@@ -34,8 +34,11 @@ enum SelectedField {
 }
 
 impl Fields {
+    /// Compiles a field selector for a kind.
+    ///
     /// # Errors
-    /// 400 for fields that the kind cannot be filtered by.
+    ///
+    /// Returns 400 for fields by which the kind cannot be filtered.
     pub fn new(kind: &Kind, selector: &FieldSelector) -> Result<Self, Status> {
         let mut rules: Vec<Rule> = Vec::new();
         for term in selector.terms() {

@@ -1,4 +1,4 @@
-//! A label selector as one rule for each key: an object's labels are gone through once.
+//! A label selector compiled to one rule per key, so that an object's labels are scanned once.
 
 use std::collections::BTreeSet;
 
@@ -6,25 +6,25 @@ use api_machinery::{LabelSelector, Operator, Requirement};
 
 use crate::storage::cache::CachedObject;
 
-/// See the module's documentation. The default selects everything.
+/// A label selector compiled to one rule per key. The default selects everything.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Labels {
-    /// Sorted by key.
+    /// The rule for each label key, sorted by key.
     rules: Vec<(String, Rule)>,
-    /// Rules whose key an object must have.
+    /// The number of rules whose key an object must have.
     needed: usize,
 }
 
-/// All that a selector says of one label.
+/// All requirements of a selector on one label.
 #[derive(Clone, Debug, Default)]
 struct Rule {
     needed: bool,
     forbidden: bool,
-    /// The value must be one of these.
+    /// The values that the label may have, if the selector restricts them.
     allowed: Option<BTreeSet<String>>,
-    /// And none of these.
+    /// The values that the label must not have.
     denied: BTreeSet<String>,
-    /// And a number above all of these and below all of those.
+    /// The exclusive lower bound of the label's numeric value. `below` is the exclusive upper bound.
     above: Option<i64>,
     below: Option<i64>,
 }

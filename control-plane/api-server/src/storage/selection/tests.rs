@@ -1,4 +1,4 @@
-//! The form that is cheap to match means the same as the plain one.
+//! Tests that compiled selectors match the same objects as the plain ones.
 
 use api_machinery::KindTable;
 use auth::RequestInfo;
@@ -56,9 +56,9 @@ const FIELD_TERMS: [&str; 10] = [
 ];
 
 proptest! {
-    /// Authorization and the audit log speak of the one object that a list or watch shows.
+    /// Authorization and the audit log must see the same object name that a list or watch selects.
     #[test]
-    fn a_request_is_about_the_object_that_it_selects(
+    fn request_info_and_selection_agree_on_the_selected_name(
         fields in prop::collection::vec(prop::sample::select(&FIELD_TERMS[..]), 0..5),
     ) {
         let fields = fields.join(",");
@@ -69,7 +69,7 @@ proptest! {
     }
 
     #[test]
-    fn rules_mean_what_terms_say(
+    fn compiled_selectors_match_the_same_objects_as_plain_ones(
         labels in prop::collection::vec(prop::sample::select(&LABEL_TERMS[..]), 0..5),
         fields in prop::collection::vec(prop::sample::select(&FIELD_TERMS[..]), 0..4),
         a in prop::option::of(prop::sample::select(vec!["", "1", "2", "7", "10", "x"])),
@@ -102,7 +102,7 @@ proptest! {
 }
 
 #[test]
-fn too_many_terms_are_refused_and_many_values_are_not() {
+fn selectors_with_too_many_terms_are_rejected_but_many_values_are_accepted() {
     let kind = pods();
     let join = |count: usize, term: &dyn Fn(usize) -> String| -> String {
         (0..count).map(term).collect::<Vec<_>>().join(",")

@@ -1,6 +1,6 @@
-//! Impersonation that is limited to what is done with it: `impersonate:MODE` says whom, `impersonate-on:MODE:VERB` for what.
+//! Constrained impersonation: `impersonate:MODE` limits who may be impersonated, and `impersonate-on:MODE:VERB` limits the requests.
 //!
-//! On by default since Kubernetes 1.36 (KEP 5284). The plain verb `impersonate` allows all of it, as ever.
+//! On by default since Kubernetes 1.36 (KEP 5284). The plain verb `impersonate` still allows everything.
 
 use api_machinery::{Status, dns_subdomain_errors};
 
@@ -11,7 +11,7 @@ use crate::request_info::RequestInfo;
 
 const NODE_PREFIX: &str = "system:node:";
 const NODES: &str = "system:nodes";
-/// Of a service account's token that is bound to a pod: the node on which that runs.
+/// The user extra key that names the node of the pod to which a service account token is bound.
 const OWN_NODE: &str = "authentication.kubernetes.io/node-name";
 
 /// A mode of constrained impersonation.
@@ -21,7 +21,7 @@ struct Mode {
     fits: fn(wanted: &UserInfo, user: &UserInfo) -> bool,
 }
 
-/// The first that allows counts.
+/// The modes of constrained impersonation, in order. The first that allows a request decides.
 const MODES: [Mode; 4] = [
     Mode {
         name: "associated-node",
@@ -56,10 +56,11 @@ fn node(user: &str) -> Option<&str> {
         .filter(|name| dns_subdomain_errors(name).is_empty())
 }
 
-/// `wanted` as the request's user.
+/// Authorizes constrained impersonation, and returns `wanted` as the request's user.
 ///
 /// # Errors
-/// The permission that the first matching mode is missing; nothing if no mode matches.
+///
+/// Returns the 403 for the permission that the first matching mode lacks, or `None` if no mode matches.
 pub(super) async fn act(
     authorization: &Authorization,
     user: &UserInfo,

@@ -1,4 +1,4 @@
-//! Who may act as whom, and for what.
+//! Tests which users may impersonate which others, and for which requests.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::rbac::bootstrap_objects;
 const RBAC: &str = "rbac.authorization.k8s.io";
 const PODS: &str = "/api/v1/namespaces/a/pods";
 
-/// A cluster in which jane has these rules everywhere.
+/// Returns an authorizer under which the user jane has `rules` cluster-wide.
 fn authorization(rules: Value) -> Authorization {
     let objects = Arc::new(Objects::default());
     for object in bootstrap_objects() {
@@ -40,7 +40,7 @@ fn user(name: &str, groups: &[&str]) -> UserInfo {
     }
 }
 
-/// Name and groups of whom `user` acts as in a GET of `path`, or why not.
+/// Returns the name and groups of the user that `user` impersonates in a GET of `path`, or the reason for the rejection.
 fn acts(
     authorization: &Authorization,
     user: &UserInfo,
@@ -61,7 +61,7 @@ fn acts(
 }
 
 #[test]
-fn superusers_act_as_anybody() {
+fn superusers_may_impersonate_anybody() {
     let authorization = authorization(json!([]));
     let admin = user("admin", &["system:masters"]);
     let check = |list: &[(&str, &str)], expect: &str| {
@@ -99,7 +99,7 @@ fn superusers_act_as_anybody() {
 }
 
 #[test]
-fn others_need_a_permission() {
+fn ordinary_users_need_a_permission_to_impersonate() {
     let accounts =
         json!([{"verbs": ["impersonate"], "apiGroups": [""], "resources": ["serviceaccounts"]}]);
     let authorization = authorization(accounts);
@@ -130,7 +130,7 @@ fn others_need_a_permission() {
 }
 
 #[test]
-fn a_permission_may_be_limited_to_what_is_done() {
+fn impersonation_can_be_constrained_to_certain_requests() {
     let group = "authentication.k8s.io";
     let authorization = authorization(json!([
         {"verbs": ["impersonate:user-info"], "apiGroups": [group], "resources": ["users", "groups"]},
@@ -163,7 +163,7 @@ fn a_permission_may_be_limited_to_what_is_done() {
 }
 
 #[test]
-fn a_proxy_with_the_plain_verb_learns_which_extra_it_lacks() {
+fn a_rejection_with_the_plain_impersonate_verb_names_the_missing_extra() {
     let authorization = authorization(
         json!([{"verbs": ["impersonate"], "apiGroups": [""], "resources": ["users"]}]),
     );

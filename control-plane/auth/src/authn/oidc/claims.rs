@@ -79,7 +79,7 @@ impl Mapping {
         }
     }
 
-    /// The values that are not empty, each with the prefix. Without `is_list` the claim must be a string.
+    /// Returns the mapping's non-empty values, each with the prefix. Unless `is_list` is set, the claim must be a string.
     fn values(&self, claims: &Value, is_list: bool) -> Result<Vec<String>, OidcError> {
         let (source, value, prefix) = match self {
             Self::Claim { name, prefix } => (name, claims[name].clone(), prefix.as_str()),
@@ -96,7 +96,7 @@ impl Mapping {
     }
 }
 
-/// A string, a list of strings, or null.
+/// Converts a string, a list of strings or null to a list of strings. Returns `None` for other values.
 pub(super) fn strings(value: &Value) -> Option<Vec<String>> {
     match value {
         Value::Null => Some(Vec::new()),
@@ -267,7 +267,7 @@ impl ClaimMapper {
     }
 }
 
-/// As Go decodes claims, and so as existing expressions expect them.
+/// Converts all numbers in the claims to doubles, because Go decodes claims that way and existing expressions expect it.
 fn numbers_as_doubles(value: &mut Value) {
     match value {
         Value::Number(number) => *value = json!(number.as_f64()),
@@ -287,7 +287,7 @@ fn reads(expression: &str, claim: &str) -> bool {
     })
 }
 
-/// Authorization and admission trust the keys of Kubernetes' own domains.
+/// Validates the key of a user extra. Kubernetes' own domains are rejected, because authorization and admission trust such keys.
 fn validate_extra_key(key: &str) -> Result<(), ConfigError> {
     let (domain, path) = key.split_once('/').unwrap_or_default();
     let is_path =

@@ -14,7 +14,7 @@ enum Scheme {
     Ecdsa(&'static EcdsaVerificationAlgorithm),
 }
 
-/// Neither `none` nor HMAC, whose key would be the public one.
+/// The supported signature algorithms. They exclude `none`, and HMAC, whose secret would be the public key.
 static ALGORITHMS: [(&str, Scheme); 9] = [
     ("RS256", Scheme::Rsa(&signature::RSA_PKCS1_2048_8192_SHA256)),
     ("RS384", Scheme::Rsa(&signature::RSA_PKCS1_2048_8192_SHA384)),
@@ -36,7 +36,7 @@ pub fn signing_algorithms() -> [&'static str; 9] {
 pub(super) struct Header {
     pub alg: String,
     kid: Option<String>,
-    /// Extensions that a verifier must understand. None is known here.
+    /// The extensions that a verifier must understand. None is supported, so a token with this header is rejected.
     crit: Option<IgnoredAny>,
 }
 
@@ -45,8 +45,8 @@ struct Issuer {
     iss: String,
 }
 
-/// A token of which nothing is verified yet. Anybody can send one, so its claims stay text: parsed, they may take a hundred
-/// times as much memory.
+/// A token that is not verified yet. Anybody can send one, so its claims are kept as text: parsed, they may take a hundred times as much
+/// memory.
 pub(super) struct Jws<'a> {
     pub header: Header,
     pub issuer: String,
@@ -69,7 +69,7 @@ impl<'a> Jws<'a> {
         })
     }
 
-    /// To be called once the signature is verified.
+    /// Parses the claims. Must be called only after the signature is verified.
     pub fn claims(&self) -> Option<Value> {
         serde_json::from_slice(&URL_SAFE_NO_PAD.decode(self.payload).ok()?)
             .ok()
@@ -84,12 +84,12 @@ pub(super) struct Jwk {
 
 enum PublicKey {
     Rsa(RsaPublicKeyComponents<Vec<u8>>),
-    /// An uncompressed point. Its length tells the curves apart.
+    /// An ECDSA key as an uncompressed point, whose length identifies the curve.
     Ecdsa(Vec<u8>),
 }
 
 impl Jwk {
-    /// None for a key of another type or use.
+    /// Parses a JSON Web Key. Returns `None` for a key of an unsupported type or use.
     pub fn parse(jwk: &Value) -> Option<Self> {
         let bytes = |name: &str| {
             URL_SAFE_NO_PAD
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn no_changed_or_cut_token_verifies() {
+    fn modified_or_truncated_tokens_fail_verification() {
         let pair = EcdsaKeyPair::generate(&signature::ECDSA_P256_SHA256_FIXED_SIGNING).unwrap();
         let point = pair.public_key().as_ref();
         let key = json!({"kty": "EC", "x": encode(&point[1..33]), "y": encode(&point[33..])});

@@ -1,5 +1,5 @@
-//! An issuer's public keys, found by OpenID discovery. They are fetched again on a timer, so that a withdrawn key stops working,
-//! and for a token that none of them has signed, so that a new one works at once. While the issuer is down the last ones stay.
+//! An issuer's public keys, found by OpenID discovery. They are fetched again on a timer, so that a withdrawn key stops working, and
+//! whenever no known key verifies a token, so that a new key works at once. While the issuer is down, the last fetched keys stay in use.
 
 use std::time::Duration;
 
@@ -14,17 +14,17 @@ use webhook_client::{CallError, HttpsClient, Url};
 use super::OidcError;
 use super::jws::{Jwk, Jws};
 
-/// Anybody can send tokens with wrong signatures; the issuer is asked no more often than this.
+/// The minimum interval between key fetches from the issuer, because anybody can send tokens with wrong signatures.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
-/// Tokens that wait for a fetch. Further ones are verified with the known keys only.
+/// The maximum number of tokens that wait for a key fetch. Further tokens are verified with the known keys only.
 const WAITING_LIMIT: usize = 1024;
 
 #[derive(PartialEq)]
 pub(super) struct KeySource {
     pub issuer: String,
-    /// Empty for the well-known one.
+    /// The URL of the discovery document, or empty for the issuer's well-known URL.
     pub discovery_url: String,
     pub ca_bundle: String,
 }
@@ -49,9 +49,9 @@ struct KeySet {
 
 #[derive(Default)]
 struct Fetches {
-    /// Of the last one, even if its caller left.
+    /// The start time of the last fetch, even if its caller was cancelled.
     started: Option<Instant>,
-    /// Start and outcome of the last one that ended.
+    /// The start time and outcome of the last completed fetch.
     ended: Option<(Instant, Result<(), FetchError>)>,
 }
 

@@ -1,4 +1,4 @@
-//! What a node may do, as a table.
+//! Table-driven tests of a node's permissions.
 
 use api_client::fake::Objects;
 use serde_json::json;
@@ -96,7 +96,7 @@ fn decide(user: &UserInfo, request: &str, field_selector: &str) -> Decision {
 }
 
 #[test]
-fn a_node_sees_what_its_pods_need() {
+fn a_node_may_read_the_objects_that_its_pods_need() {
     let user = UserInfo {
         name: "system:node:n1".into(),
         groups: vec![GROUP.into()],

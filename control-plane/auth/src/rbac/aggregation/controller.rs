@@ -14,9 +14,9 @@ use crate::rbac::policy::GROUP;
 
 const CONTROLLER: &str = "clusterrole-aggregation-controller";
 const PLURAL: &str = "clusterroles";
-/// Events that are taken together.
+/// The maximum number of watch events that are handled as one batch.
 const BATCH: usize = 256;
-/// After a write has failed. The wait doubles up to the second.
+/// The initial backoff after a failed write. It doubles up to `LAST_RETRY`.
 const FIRST_RETRY: Duration = Duration::from_millis(100);
 const LAST_RETRY: Duration = Duration::from_secs(60);
 
@@ -51,7 +51,8 @@ pub async fn aggregate_cluster_roles(
     }
 }
 
-/// False if a role could not be written. The others are written all the same: they may have lost permissions.
+/// Updates all aggregated roles. Returns `false` if a role could not be written. The remaining roles are still written, because they may
+/// have lost permissions.
 async fn aggregate(client: &Client, reader: &dyn ObjectReader) -> bool {
     let mut is_done = true;
     let all = reader.list(GROUP, PLURAL, None);

@@ -30,19 +30,19 @@ pub(super) struct Index {
     namespaces: HashMap<String, Scope>,
 }
 
-/// The objects of the cluster or of one namespace.
+/// The roles and bindings of the cluster scope or of one namespace.
 #[derive(Default)]
 struct Scope {
-    /// With the revision of each.
+    /// The rules of each role by name, with the role's revision.
     roles: HashMap<String, (u64, Rules)>,
     bindings: HashMap<String, Arc<Binding>>,
-    /// By user name, service accounts included. Each list is sorted by the names of the bindings.
+    /// The grants by user name, including service accounts. Each list is sorted by binding name.
     users: HashMap<Arc<str>, Vec<Grant>>,
     groups: HashMap<Arc<str>, Vec<Grant>>,
 }
 
 struct Binding {
-    /// Empty for a ClusterRoleBinding.
+    /// The binding's namespace, which is empty for a ClusterRoleBinding.
     namespace: String,
     name: String,
     revision: u64,
@@ -52,7 +52,7 @@ struct Binding {
 
 struct Subject {
     kind: SubjectKind,
-    /// For a service account, its user name.
+    /// The subject's name. For a service account, this is its user name.
     name: Arc<str>,
 }
 
@@ -146,7 +146,7 @@ impl Index {
         deleted
     }
 
-    /// What applies to a user in a namespace, ClusterRoleBindings first, each with the rules of its role if that exists.
+    /// Returns the grants that apply to a user in a namespace, ClusterRoleBindings first, each with the rules of its role if that exists.
     pub(super) fn grants(&self, user: &UserInfo, namespace: &str) -> Vec<(Grant, Option<Rules>)> {
         let scopes = std::iter::once(&self.cluster).chain(self.namespaces.get(namespace));
         let grants = scopes.flat_map(|scope| {
@@ -252,7 +252,7 @@ fn position(grants: &[Grant], binding: &Binding) -> Result<usize, usize> {
 }
 
 impl Binding {
-    /// None for a binding that was deleted or cannot be read. Neither grants anything.
+    /// Parses a binding. Returns `None` if it was deleted or is malformed, in which case it grants nothing.
     fn parse(object: &ChangedObject) -> Option<Self> {
         let stored: StoredBinding = serde_json::from_slice(object.json.as_ref()?).ok()?;
         let subjects = stored.subjects.into_iter().flatten().filter_map(|subject| {
@@ -286,7 +286,7 @@ impl Grant {
     }
 }
 
-/// As the reason of a decision shows it: `RoleBinding "b/team" of Role "r" to User "jane"`.
+/// Formats the grant as in the reason of a decision: `RoleBinding "b/team" of Role "r" to User "jane"`.
 impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Binding {

@@ -1,4 +1,4 @@
-//! Decisions from roles and bindings, and that they follow changes.
+//! Tests RBAC decisions from roles and bindings, and that they follow changes.
 
 use api_client::fake::Objects;
 use serde_json::json;
@@ -33,7 +33,7 @@ fn pods<'a>(verb: &'a str, namespace: &'a str) -> AccessQuery<'a> {
 }
 
 #[test]
-fn bootstrap_policy_decides() {
+fn the_bootstrap_policy_allows_and_denies_as_expected() {
     let (_, rbac) = cluster();
     let check = |user: &UserInfo, query: AccessQuery<'_>, expect: bool| {
         assert_eq!(
@@ -98,7 +98,7 @@ fn bootstrap_policy_decides() {
 }
 
 #[test]
-fn bindings_count_in_their_namespace_and_changes_count_at_once() {
+fn bindings_apply_in_their_namespace_and_changes_take_effect_at_once() {
     let (objects, rbac) = cluster();
     let jane = user("jane", &[]);
     assert!(!rbac.decide(&jane, &pods("list", "a")).is_allowed());
@@ -140,7 +140,7 @@ fn view_binding(namespace: &str, name: &str, subjects: Value) -> Value {
 }
 
 #[test]
-fn a_change_of_one_binding_leaves_the_other_bindings_of_its_subjects() {
+fn changing_one_binding_keeps_the_other_bindings_of_its_subjects() {
     let (objects, rbac) = cluster();
     let account = user("system:serviceaccount:a:robot", &["staff"]);
     let reason = || rbac.decide(&account, &pods("list", "a")).reason;
@@ -166,7 +166,7 @@ fn a_change_of_one_binding_leaves_the_other_bindings_of_its_subjects() {
 }
 
 #[test]
-fn a_change_rebuilds_no_other_object() {
+fn a_change_reindexes_only_the_changed_object() {
     let (objects, rbac) = cluster();
     let role = RoleRef::deserialize(&view_binding("", "", Value::Null)["roleRef"]).expect("a role");
     let before = rbac.rules_of(&role, "").expect("a default role");
@@ -183,7 +183,7 @@ fn a_change_rebuilds_no_other_object() {
 }
 
 #[test]
-fn a_full_list_removes_the_objects_that_it_lacks() {
+fn a_full_list_removes_unlisted_objects_from_the_index() {
     let (objects, rbac) = cluster();
     let jane = user("jane", &[]);
     for namespace in ["a", "b"] {

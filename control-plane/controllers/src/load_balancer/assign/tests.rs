@@ -6,7 +6,7 @@ fn ip(text: &str) -> IpAddr {
     text.parse().expect("an address")
 }
 
-/// `PORT [want=IP] [has=IP] [local=NODE] [app=LABEL] [ns=NAME] [dual]`.
+/// Parses a test request of the form `PORT [want=IP] [has=IP] [local=NODE] [app=LABEL] [ns=NAME] [dual]`.
 fn request(text: &str) -> Request {
     let mut request = Request {
         families: vec![false],
@@ -115,7 +115,7 @@ fn a_pool_address_stays_with_its_service() {
 }
 
 #[test]
-fn an_address_is_shared_only_by_consent() {
+fn a_pool_address_is_shared_only_by_compatible_services_that_request_it() {
     check(
         true,
         &[
@@ -132,7 +132,7 @@ fn an_address_is_shared_only_by_consent() {
 }
 
 #[test]
-fn sharing_goes_by_each_address_in_any_spelling() {
+fn sharing_is_decided_per_address_regardless_of_its_spelling() {
     check(
         true,
         &[
@@ -146,7 +146,7 @@ fn sharing_goes_by_each_address_in_any_spelling() {
 }
 
 #[test]
-fn an_edit_gives_no_address_to_an_older_service() {
+fn editing_a_service_does_not_give_its_address_to_an_older_service() {
     check(
         true,
         &[

@@ -1,11 +1,11 @@
-//! Volumes that are attached, and what they and their attachments are called; the names are upstream's. Pure.
+//! Attachable volumes, and the names of volumes and attachments, which are the same as upstream's. Pure.
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use sha2::{Digest, Sha256};
 
-/// In front of a driver's name, where a node's status names a volume.
+/// The prefix before the driver's name in a volume's unique name in a node's status.
 const CSI: &str = "kubernetes.io/csi/";
-/// In front of the digest that an attachment is called by.
+/// The prefix before the digest in the name of a VolumeAttachment.
 const ATTACHMENT: &str = "csi-";
 
 /// A volume that its driver can attach to nodes.
@@ -15,12 +15,12 @@ pub(super) struct Attachable {
     pub(super) volume: String,
     pub(super) driver: String,
     pub(super) handle: String,
-    /// Whether one node at a time may have it.
+    /// Whether the volume may be attached to only one node at a time.
     pub(super) is_exclusive: bool,
 }
 
 impl Attachable {
-    /// None for volumes without a CSI driver.
+    /// Describes a PersistentVolume as attachable. Returns `None` for a volume without a CSI driver.
     pub(super) fn of(volume: &PersistentVolume) -> Option<Self> {
         let spec = volume.spec.as_ref()?;
         let source = spec.csi.as_ref()?;
@@ -34,7 +34,7 @@ impl Attachable {
         })
     }
 
-    /// How a node's status names it.
+    /// Returns the unique name under which a node's status lists the volume.
     pub(super) fn unique_name(&self) -> String {
         format!("{CSI}{}^{}", self.driver, self.handle)
     }
@@ -59,7 +59,7 @@ pub(super) fn attachment_of(unique_name: &str, node: &str) -> Option<String> {
     Some(attachment(driver, handle, node))
 }
 
-/// Whether an attachment has such a name. Others belong to users.
+/// Returns whether a VolumeAttachment's name has the form that this controller generates. Attachments with other names belong to users.
 pub(super) fn is_attachment(name: &str) -> bool {
     name.strip_prefix(ATTACHMENT)
         .is_some_and(|digest| digest.len() == 64 && digest.bytes().all(|b| b.is_ascii_hexdigit()))
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn one_node_at_a_time_unless_a_mode_says_more() {
+    fn a_volume_is_exclusive_to_one_node_unless_an_access_mode_allows_many() {
         let check = |modes: Value, expect: bool| {
             let found = Attachable::of(&volume(modes.clone())).expect("it has a driver");
             assert_eq!(found.is_exclusive, expect, "{modes}");

@@ -1,4 +1,4 @@
-//! What the informers show of volumes and those who use them, and which node has to look again when that changes.
+//! Reads volumes and their users from the informers, and queues the nodes that a change affects.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::context::{Context, Queue};
 use crate::node_lifecycle::BY_NODE;
 use crate::support::{Meta, is_ready_node, is_terminal, node_name, taints};
 
-/// Index: how a node's status names the volume.
+/// The name of the index of volumes by the unique name under which a node's status lists them.
 const BY_UNIQUE_NAME: &str = "by unique name";
 /// Index: the volume of an attachment.
 const BY_VOLUME: &str = "by volume";
@@ -63,7 +63,7 @@ impl Objects {
         objects
     }
 
-    /// Everything that changes what a node needs, has or may lose puts the node's name into the queue.
+    /// Registers the handlers that queue a node whenever its needed, attached or detachable volumes may have changed.
     pub(super) fn wake(self: &Arc<Self>, queue: &Queue) {
         let add = |queue: &Queue, node: &str| {
             if !node.is_empty() {
@@ -119,7 +119,8 @@ impl Objects {
         });
     }
 
-    /// The controller's attachments to a node. Those of volumes that no CSI driver has were made elsewhere.
+    /// Returns this controller's attachments to a node. Attachments of volumes without a CSI driver were created by others, and are
+    /// skipped.
     pub(super) fn attached_to(&self, node: &str) -> Vec<Arc<VolumeAttachment>> {
         let mut all = self.attachments.by_index(BY_NODE, node);
         all.retain(|attachment| {
@@ -153,7 +154,7 @@ impl Objects {
         needed
     }
 
-    /// Where else a volume is that one node at a time may have.
+    /// Returns the attachments of an exclusive volume to nodes other than `node`.
     pub(super) fn elsewhere(&self, volume: &Attachable, node: &str) -> Vec<OtherAttachment> {
         if !volume.is_exclusive {
             return Vec::new();
@@ -187,7 +188,7 @@ impl Objects {
         (holder.uid == claim.metadata.uid).then(|| Attachable::of(&volume))?
     }
 
-    /// Whether the volume's driver attaches at all; one that nobody has described does.
+    /// Returns whether the volume's driver requires attaching. A driver without a CSIDriver object does.
     fn is_attached(&self, volume: &Attachable) -> bool {
         let driver = self.drivers.get(&ObjectKey::new("", &volume.driver));
         driver.is_none_or(|driver| driver.spec.attach_required != Some(false))
@@ -208,7 +209,8 @@ impl Objects {
     }
 }
 
-/// Whether the pod may still use its volumes: it has not ended, nor have all containers of a deleted pod.
+/// Returns whether the pod may still use its volumes: it has not finished, and it is not a deleted pod whose containers have all
+/// terminated.
 fn uses_volumes(pod: &Pod) -> bool {
     let status = pod.status.as_ref();
     let containers = status.into_iter().flat_map(|s| {
@@ -225,7 +227,7 @@ fn uses_volumes(pod: &Pod) -> bool {
     !is_terminal(pod) && (!pod.is_deleting() || containers.flatten().flatten().any(is_running))
 }
 
-/// Whether nothing has changed that counts for a node's volumes.
+/// Returns whether two versions of a Node are the same in everything that affects its volumes.
 fn is_like(old: &Node, new: &Node) -> bool {
     fn volumes(node: &Node) -> (&[AttachedVolume], &[String]) {
         let status = node.status.as_ref();

@@ -1,20 +1,20 @@
-//! Attachments that were asked for and that the informer does not show yet. Without them a volume for one node at a time could
-//! go to two, whose keys are worked on at once.
+//! Tracks attachments that were requested but that the informer does not show yet. Otherwise an exclusive volume could be attached to two
+//! nodes that are reconciled concurrently.
 
 use std::collections::HashMap;
 
 use parking_lot::Mutex;
 
-/// Volume and node.
+/// The names of a volume and of a node.
 type Pair = (String, String);
 
-/// By the attachments' names.
+/// The volume and node of each pending attachment, by the attachment's name.
 #[derive(Default)]
 pub(super) struct PendingAttachments(Mutex<HashMap<String, Pair>>);
 
 impl PendingAttachments {
-    /// Records an attachment that is about to be made. False if the volume is on its way to another node, or if the
-    /// informer shows by now that it is not free.
+    /// Records an attachment that is about to be created. Returns `false` if the volume is being attached to another node, or if the
+    /// informer now shows that it is not free.
     pub(super) fn begin(
         &self,
         attachment: &str,
@@ -32,12 +32,12 @@ impl PendingAttachments {
         true
     }
 
-    /// The informer shows it, or it will never exist.
+    /// Removes a pending attachment, because the informer shows it or it will never exist.
     pub(super) fn end(&self, attachment: &str) {
         self.0.lock().remove(attachment);
     }
 
-    /// Those of one node.
+    /// Returns the names of the pending attachments of one node.
     pub(super) fn of_node(&self, node: &str) -> Vec<String> {
         let all = self.0.lock();
         let found = all.iter().filter(|(_, (_, at))| at == node);
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_volume_is_on_its_way_to_one_node() {
+    fn an_exclusive_volume_has_a_pending_attachment_to_only_one_node() {
         let pending = PendingAttachments::default();
         assert!(pending.begin("v-a", "v", "a", || true));
         assert!(pending.begin("v-a", "v", "a", || true), "tried again");

@@ -1,4 +1,4 @@
-//! What has to happen so that a node has the volumes of its pods attached, and no others. Pure.
+//! Plans the attachments and detachments that give a node the volumes of its pods, and no others. Pure.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -11,47 +11,47 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use super::names::{Attachable, attachment_of};
 use crate::support::{Meta, is_ready_node, taints};
 
-/// After this time a volume is taken from a node that is not ready, though it is mounted there.
+/// The time after which a volume is force-detached from a node that is not ready, although it is still mounted there.
 const MAX_WAIT_FOR_UNMOUNT: SignedDuration = SignedDuration::from_secs(360);
-/// A driver that says nothing for so long is complained about.
+/// The time after which a driver that has not responded to an attachment is reported.
 const ATTACH_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
-/// An administrator asserts that the node is off.
+/// The taint with which an administrator asserts that a node is powered off.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// A volume that pods on the node use.
 pub(super) struct DesiredVolume {
     pub(super) volume: Attachable,
     pub(super) pods: Vec<Arc<Pod>>,
-    /// The other nodes that have it, if one node at a time may.
+    /// The volume's attachments to other nodes, if it is exclusive to one node.
     pub(super) elsewhere: Vec<OtherAttachment>,
 }
 
-/// Another node that has a volume, gets it or loses it.
+/// An attachment of a volume to another node, including one that is being attached or detached.
 pub(super) struct OtherAttachment {
     pub(super) is_attached: bool,
-    /// Who uses it there.
+    /// The pods that use the volume on the other node.
     pub(super) pods: Vec<Arc<Pod>>,
 }
 
-/// What is known of one node.
+/// The observed state of one node and its volumes.
 pub(super) struct NodeState {
     pub(super) now: Timestamp,
-    /// As it was last seen, if anybody has.
+    /// The Node as it was last seen, or `None` if it was never seen.
     pub(super) node: Option<Arc<Node>>,
-    /// Whether it is still there.
+    /// Whether the Node still exists.
     pub(super) exists: bool,
-    /// By the names of their attachments.
+    /// The volumes that the node's pods need, by the names of their attachments.
     pub(super) needed: BTreeMap<String, DesiredVolume>,
-    /// Those that the controller made for this node.
+    /// The attachments that the controller created for this node.
     pub(super) attachments: Vec<Arc<VolumeAttachment>>,
 }
 
-/// What is remembered of a node between two looks.
+/// The state that is kept for a node between reconciliations.
 #[derive(Default)]
 pub(super) struct ReconcilerState {
-    /// Since when no pod has needed an attachment.
+    /// The time since which each attachment has not been needed by any pod.
     idle: HashMap<String, Timestamp>,
-    /// Keys of the notices that still hold.
+    /// The keys of the events that were already recorded and still apply.
     recorded: HashSet<String>,
 }
 
@@ -66,7 +66,7 @@ pub(super) struct PodEvent {
 
 pub(super) struct Detach {
     pub(super) attachment: Arc<VolumeAttachment>,
-    /// Even if the node has it mounted.
+    /// Whether the volume is detached even if the node has it mounted.
     pub(super) by_force: bool,
 }
 
@@ -75,15 +75,15 @@ pub(super) struct Plan {
     /// Names of attachments to make.
     pub(super) attach: Vec<String>,
     pub(super) detach: Vec<Detach>,
-    /// What the node's status is to say, in order.
+    /// The desired `volumesAttached` of the node's status, in order.
     pub(super) attached: Vec<AttachedVolume>,
     pub(super) events: Vec<PodEvent>,
-    /// When to look again, if nothing changes.
+    /// The time at which to reconcile the node again if nothing changes.
     pub(super) again: Option<Timestamp>,
 }
 
-/// Whether the node's agent has said anything since the object was made. Where somebody deleted it under a running agent, a new one
-/// is there before it says what is mounted; conditions come last.
+/// Returns whether the node's agent has reported its conditions since the Node was created. A Node that was deleted under a running agent
+/// is recreated before the agent reports its mounted volumes, and the conditions come last.
 pub(super) fn has_spoken(node: &Node) -> bool {
     let conditions = node.status.as_ref().and_then(|s| s.conditions.as_ref());
     conditions.is_some_and(|all| !all.is_empty())
@@ -130,7 +130,7 @@ pub(super) fn plan(view: &NodeState, memory: &mut ReconcilerState) -> Plan {
 }
 
 impl Plan {
-    /// Says how it stands with an attachment that pods wait for.
+    /// Reports the state of an attachment that pods need, in the planned node status and in events.
     fn sync_attachment(
         &mut self,
         view: &NodeState,
@@ -175,7 +175,7 @@ impl Plan {
         self.requeue_at(since + ATTACH_TIMEOUT * (periods + 1));
     }
 
-    /// Detaches what no pod needs, unless the node has it mounted and may still say when it has not.
+    /// Plans to detach the volumes that no pod needs, unless the node has one mounted and may still report its unmount.
     fn release(&mut self, view: &NodeState, memory: &mut ReconcilerState) {
         let spoken = view.node.as_deref().filter(|node| has_spoken(node));
         let mounted = spoken.map(mounted);
@@ -211,7 +211,8 @@ impl Plan {
         }
     }
 
-    /// The volume is at another node: says who uses it there, as far as the pod's owner may know.
+    /// Records a Multi-Attach event for a volume that is attached to another node. It names only those pods there that the waiting pod's
+    /// owner may know of.
     fn blame_others(&mut self, needed: &DesiredVolume, attachment: &str) {
         if !needed.elsewhere.iter().any(|other| other.is_attached) {
             return;
@@ -245,7 +246,7 @@ impl Plan {
         self.record(needed, attachment, occasion, EventType::Warning, recorded);
     }
 
-    /// An event for each pod, once for the same occasion.
+    /// Plans an event for each pod that needs the volume, once per `occasion`.
     fn record(
         &mut self,
         needed: &DesiredVolume,

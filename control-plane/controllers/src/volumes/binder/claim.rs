@@ -1,4 +1,4 @@
-//! What is to be done about a claim. Pure.
+//! Decides the next step for a PersistentVolumeClaim. Pure.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use crate::support::{Meta, node_name};
 use crate::volumes::provision;
 
-/// What users read in an event.
+/// The content of an Event about a claim or a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct VolumeEvent {
     pub(super) is_warning: bool,
@@ -34,32 +34,33 @@ impl VolumeEvent {
     }
 }
 
-/// What the decision depends on besides the claim.
+/// The objects, besides the claim itself, on which the decision about a claim depends.
 #[derive(Default)]
 pub(super) struct View {
     /// The volume that the claim names.
     pub(super) named: Option<Arc<PersistentVolume>>,
-    /// Free volumes of the claim's class, and those that are kept for it.
+    /// The free volumes of the claim's class, and the volumes that are reserved for the claim.
     pub(super) volumes: Vec<Arc<PersistentVolume>>,
     pub(super) class: Option<Arc<StorageClass>>,
     pub(super) default_class: Option<String>,
     /// Pods that use the claim and are not finished.
     pub(super) pods: Vec<Arc<Pod>>,
-    /// Where one of them is, though its claim has no volume: a user has placed it, or a version that did not look at claims.
+    /// The node of a pod that is already placed although its claim has no volume. A user placed it, or a version whose scheduler ignored
+    /// claims.
     pub(super) node: Option<Arc<Node>>,
 }
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Step {
-    /// Claim and volume belong together.
+    /// Bind the claim to this volume.
     Bind(Arc<PersistentVolume>),
     /// Nothing can be done until something changes.
     Wait(Option<VolumeEvent>),
-    /// The claim is to be written so; what follows from it is decided then.
+    /// Update the claim to this state. The next step is decided after that write.
     Change(Box<PersistentVolumeClaim>),
-    /// This provisioner makes a volume.
+    /// Wait for the named provisioner to create a volume.
     Provision(String),
-    /// The claim was bound, and its volume is not its any more.
+    /// Mark the claim as lost: it was bound, but its volume no longer belongs to it.
     Lose(VolumeEvent),
 }
 
@@ -83,7 +84,7 @@ pub(super) fn next_step(claim: &PersistentVolumeClaim, view: &View) -> Step {
     }
 }
 
-/// An undo has brought the claim back with its UID, while the volume that it had is being deleted.
+/// Returns the claim's former volume, if an undo has restored the claim with its UID while that volume is being deleted.
 fn former_volume<'a>(
     claim: &PersistentVolumeClaim,
     view: &'a View,
@@ -105,7 +106,7 @@ fn lose(reason: &'static str, message: &str) -> Step {
     Step::Lose(VolumeEvent::warning(reason, message))
 }
 
-/// The claim was bound: to a volume that still is its own?
+/// Decides the step for a claim that was bound: it stays bound if the volume is still its own, and is lost otherwise.
 fn keep(claim: &PersistentVolumeClaim, volume: Option<&Arc<PersistentVolume>>) -> Step {
     let Some(volume) = volume else {
         return lose(
@@ -122,7 +123,7 @@ fn keep(claim: &PersistentVolumeClaim, volume: Option<&Arc<PersistentVolume>>) -
     }
 }
 
-/// The claim asks for a certain volume.
+/// Decides the step for a claim that requests a specific volume by name.
 fn take_named(
     claim: &PersistentVolumeClaim,
     name: &str,
@@ -147,7 +148,7 @@ fn take_named(
     }
 }
 
-/// Any volume will do that suits.
+/// Decides the step for a claim that accepts any matching volume.
 fn find(claim: &PersistentVolumeClaim, view: &View) -> Step {
     let waits = view
         .class
@@ -184,7 +185,7 @@ fn find(claim: &PersistentVolumeClaim, view: &View) -> Step {
     }
 }
 
-/// No volume is there, so the class says who makes one, and when.
+/// Decides the step for a claim without a matching volume. Its class determines which provisioner creates one, and when.
 fn provision(claim: &PersistentVolumeClaim, name: &str, waits: bool, view: &View) -> Step {
     let failed =
         |message: String| Step::Wait(Some(VolumeEvent::warning("ProvisioningFailed", message)));
@@ -237,7 +238,7 @@ pub(super) fn provisioned_elsewhere(provisioner: &str) -> VolumeEvent {
     VolumeEvent::normal("ExternalProvisioning", message)
 }
 
-/// The claim as its provisioner looks for it; nothing if it is so already.
+/// Returns the claim with the annotations by which its provisioner finds it, or `None` if it already has them.
 pub(super) fn with_provisioner(
     claim: &PersistentVolumeClaim,
     provisioner: &str,
@@ -250,7 +251,7 @@ pub(super) fn with_provisioner(
     (known != Some(provisioner)).then(|| annotated(claim, &names.map(|name| (name, provisioner))))
 }
 
-/// The claim bound to the volume; nothing if it is so already.
+/// Returns the claim bound to the volume, or `None` if it already is.
 pub(super) fn with_volume(
     claim: &PersistentVolumeClaim,
     volume: &PersistentVolume,

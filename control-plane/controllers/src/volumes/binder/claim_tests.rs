@@ -1,4 +1,4 @@
-//! Tables of claims, what is there, and what comes of it.
+//! Table-driven tests of the binder's decisions about claims.
 
 use serde_json::{Value, json};
 
@@ -34,7 +34,7 @@ fn class(mode: &str, provisioner: &str) -> Option<Arc<StorageClass>> {
     Some(Arc::new(read(class)))
 }
 
-/// The step in a few words.
+/// Returns a short description of the next step for the claim.
 fn step(claim: &PersistentVolumeClaim, view: &View) -> String {
     match next_step(claim, view) {
         Step::Bind(volume) => format!("bind {}", volume.name()),
@@ -70,7 +70,7 @@ fn a_claim_that_was_bound_keeps_its_volume_or_is_lost() {
 }
 
 #[test]
-fn a_claim_may_ask_for_a_certain_volume() {
+fn a_claim_may_request_a_specific_volume_by_name() {
     let check = |volume: Option<Arc<PersistentVolume>>, expect: &str| {
         let view = View {
             named: volume,
@@ -96,7 +96,7 @@ fn a_claim_may_ask_for_a_certain_volume() {
 }
 
 #[test]
-fn a_claim_gets_the_volume_that_can_least_besides() {
+fn a_claim_gets_the_volume_with_the_fewest_extra_modes_and_least_capacity() {
     let many = json!({"accessModes": ["ReadWriteOnce", "ReadWriteMany"]});
     let large = json!({"capacity": {"storage": "9Gi"}});
     let view = View {
@@ -119,7 +119,7 @@ fn a_claim_gets_the_volume_that_can_least_besides() {
 }
 
 #[test]
-fn the_class_says_who_makes_a_volume_and_when() {
+fn the_storage_class_decides_who_provisions_a_volume_and_when() {
     let check = |name: Value, marks: &[&str], view: View, expect: &str| {
         let claim = claim(json!({"storageClassName": name}), marks);
         assert_eq!(step(&claim, &view), expect, "{name}");
@@ -170,7 +170,7 @@ fn the_class_says_who_makes_a_volume_and_when() {
 }
 
 #[test]
-fn a_claim_says_for_which_pods_it_waits() {
+fn a_pending_claim_names_the_pods_that_it_waits_for() {
     let pods = |names: &[&str]| {
         let pod = |name: &&str| Arc::new(read(json!({"metadata": {"name": name}})));
         names.iter().map(pod).collect::<Vec<Arc<Pod>>>()
@@ -185,9 +185,9 @@ fn a_claim_says_for_which_pods_it_waits() {
     );
 }
 
-/// The scheduler never sees such a pod, so nobody else would choose its node.
+/// The scheduler never sees a pod that already has a node, so nothing else would select the node for its volume.
 #[test]
-fn a_pod_that_is_placed_already_decides_where_its_volume_is() {
+fn an_already_placed_pod_determines_the_node_of_its_volume() {
     let view = |provisioner: &str, volumes: Vec<Arc<PersistentVolume>>| View {
         class: class("WaitForFirstConsumer", provisioner),
         node: Some(Arc::new(read(
@@ -214,7 +214,7 @@ fn a_pod_that_is_placed_already_decides_where_its_volume_is() {
 }
 
 #[test]
-fn a_binding_says_who_wanted_it() {
+fn a_claim_is_marked_bound_by_controller_only_if_it_named_no_volume() {
     let marks = |claim: &PersistentVolumeClaim| {
         let names = claim.metadata.annotations.iter().flatten();
         let names = names.map(|(name, _)| name.rsplit('/').next().unwrap_or_default());
@@ -231,7 +231,7 @@ fn a_binding_says_who_wanted_it() {
 }
 
 #[test]
-fn provisioners_find_their_claims_by_both_names() {
+fn a_claim_gets_both_the_stable_and_the_beta_provisioner_annotation() {
     let marked = with_provisioner(&claim(json!({}), &[]), "example.com/disk").expect("a change");
     for name in [
         "volume.kubernetes.io/storage-provisioner",
@@ -243,7 +243,7 @@ fn provisioners_find_their_claims_by_both_names() {
 }
 
 #[test]
-fn the_newest_default_class_counts() {
+fn the_newest_default_storage_class_wins() {
     let class = |name: &str, day: u32, default: &str| -> Arc<StorageClass> {
         let created = format!("2026-01-0{day}T00:00:00Z");
         Arc::new(read(
@@ -262,7 +262,7 @@ fn the_newest_default_class_counts() {
 }
 
 #[test]
-fn a_claim_that_returns_is_not_bound_to_a_volume_that_is_being_deleted() {
+fn a_restored_claim_is_not_bound_to_a_volume_that_is_being_deleted() {
     let check = |name: Option<&str>, policy: &str, deleted: Option<&str>, expect: &str| {
         let spec = json!({"persistentVolumeReclaimPolicy": policy, "claimRef": {"namespace": "ns", "name": "c", "uid": "u"}});
         let mut former = json!(*volume("pvc-u", spec));

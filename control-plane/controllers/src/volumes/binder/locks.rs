@@ -1,5 +1,5 @@
-//! Free volumes that are being given to a claim right now. The other workers leave them alone: many claims that wait for few
-//! volumes would all try for the same one.
+//! Locks on free volumes that are currently being bound to a claim. Other workers skip them, because otherwise many claims that wait for
+//! few volumes would all try the same one.
 
 use std::collections::HashSet;
 
@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 #[derive(Default)]
 pub(super) struct VolumeLocks(Mutex<HashSet<String>>);
 
-/// Keeps others away from a volume until it is dropped.
+/// A lock that keeps other workers away from a volume until it is dropped.
 pub(super) struct VolumeLock<'a> {
     locks: &'a VolumeLocks,
     volume: String,
@@ -19,7 +19,7 @@ impl VolumeLocks {
         self.0.lock().contains(volume)
     }
 
-    /// Nothing if somebody else was faster.
+    /// Locks a volume. Returns `None` if another worker already holds its lock.
     pub(super) fn take(&self, volume: &str) -> Option<VolumeLock<'_>> {
         let is_first = self.0.lock().insert(volume.to_owned());
         is_first.then(|| VolumeLock {
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_volume_is_held_by_one_at_a_time() {
+    fn a_volume_lock_has_one_holder_at_a_time() {
         let locks = VolumeLocks::default();
         let hold = locks.take("v");
         assert!(hold.is_some() && locks.has("v"));

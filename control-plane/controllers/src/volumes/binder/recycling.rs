@@ -1,4 +1,4 @@
-//! The old reclaim policy `Recycle`: a pod deletes the files of a released volume, which then serves others.
+//! The deprecated reclaim policy `Recycle`: a pod deletes the files of a released volume, which then becomes available again.
 
 use std::sync::Arc;
 
@@ -20,12 +20,12 @@ const PREFIX: &str = "recycler-for-";
 const IMAGE: &str = "registry.k8s.io/build-image/debian-base:bookworm-v1.0.6";
 const SCRIPT: &str =
     "test -e /scrub && find /scrub -mindepth 1 -delete && test -z \"$(ls -A /scrub)\" || exit 1";
-/// Seconds that the pod gets for each GiB.
+/// The seconds of deadline that the recycler pod gets for each GiB of the volume.
 const SECONDS_PER_GIB: i64 = 30;
 const GIB: i64 = 1 << 30;
 const REASON: &str = "VolumeFailedRecycle";
 
-/// The volume that the pod empties, by its name.
+/// Returns the name of the volume that the pod recycles, if it is a recycler pod.
 pub(super) fn volume_of(pod: &Pod) -> Option<&str> {
     let name = pod.name().strip_prefix(PREFIX);
     name.filter(|_| pod.namespace() == NAMESPACE)
@@ -36,7 +36,7 @@ enum Progress {
     Running,
     Done,
     Failed(String),
-    /// The pod was made by somebody else, or for an earlier claim: it says nothing of the files that are there now.
+    /// The pod was created by another party or for an earlier claim, so it proves nothing about the volume's current files.
     Foreign,
 }
 
@@ -90,7 +90,7 @@ impl Binder {
         }
     }
 
-    /// Files are not deleted under a pod that still runs, though its claim is gone.
+    /// Fails if a pod still uses the volume. Files are not deleted under a running pod, even if its claim is gone.
     fn check_unused(&self, volume: &Arc<PersistentVolume>) -> Outcome {
         let claim = storage::claim_key(volume).unwrap_or_default();
         let pods = self.pods.by_index(BY_CLAIM, &claim.to_string());
@@ -106,7 +106,8 @@ impl Binder {
         Err(Error::NotReady(message))
     }
 
-    /// Nor are they deleted if the volume is another one than the informer shows: somebody may keep them by now.
+    /// Fails if the stored volume differs from the informer's copy. Its files are then not deleted, because a user may have decided to keep
+    /// them.
     async fn check_unchanged(&self, volume: &PersistentVolume) -> Outcome {
         let client = &self.context.client;
         let now = client.get::<PersistentVolume>(None, volume.name()).await?;
@@ -140,7 +141,8 @@ fn progress(pod: &Pod, wanted: &Pod, volume: &PersistentVolume) -> Progress {
     }
 }
 
-/// Same program, same files: other fields have got their defaults since.
+/// Returns whether a recycler pod runs the same program on the same files as `wanted`. Other fields are ignored, because they have been
+/// defaulted.
 fn does_the_same(pod: &Pod, wanted: &Pod) -> bool {
     let work = |pod: &Pod| {
         let spec = pod.spec.as_ref()?;
@@ -161,7 +163,7 @@ fn does_the_same(pod: &Pod, wanted: &Pod) -> bool {
     work(pod) == work(wanted)
 }
 
-/// The pod that empties the volume, if it is of a kind that can be emptied so.
+/// Builds the recycler pod for a volume, or returns `None` if the volume's type cannot be recycled.
 fn recycler(volume: &PersistentVolume) -> Option<Pod> {
     let spec = volume.spec.as_ref()?;
     let (least_seconds, host_path, nfs) = match (&spec.host_path, &spec.nfs) {
@@ -232,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn files_on_nodes_and_shares_can_be_deleted() {
+    fn only_host_path_and_nfs_volumes_can_be_recycled() {
         let seconds = |source: Value| {
             let spec = recycler(&volume(source))?.spec?;
             spec.active_deadline_seconds
@@ -244,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_deleted_where_the_volume_is() {
+    fn the_recycler_pod_has_the_node_affinity_of_its_volume() {
         let term =
             json!({"matchExpressions": [{"key": "host", "operator": "In", "values": ["n1"]}]});
         let nodes = json!({"nodeSelectorTerms": [term]});
@@ -255,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_pod_that_was_made_for_it_proves_a_volume_empty() {
+    fn only_a_volumes_own_recycler_pod_proves_it_empty() {
         let volume = volume(json!({"hostPath": {"path": "/a"}}));
         let wanted = recycler(&volume).expect("a pod");
         let check = |change: Value, expect: Progress| {

@@ -18,9 +18,9 @@ pub(super) fn phase(claim: &PersistentVolumeClaim) -> &str {
     status.and_then(|s| s.phase.as_deref()).unwrap_or_default()
 }
 
-/// The status that the claim gets with `phase`; nothing if it has it already.
+/// Returns the claim's status for `new_phase`, or `None` if it already has that status.
 ///
-/// Size and attributes are the volume's at the moment of binding. From then on they tell what a resizer has done.
+/// Size and attributes are those of the volume at the moment of binding. From then on they show what a resizer has done.
 pub(super) fn changed(
     claim: &PersistentVolumeClaim,
     new_phase: &str,
@@ -61,7 +61,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn a_claim_shows_what_it_got() {
+    fn a_bound_claims_status_shows_the_properties_of_its_volume() {
         let check = |old: Value, phase: &str, volume: Option<Value>, expect: Option<Value>| {
             let claim = serde_json::from_value(json!({"status": old.clone()})).expect("a claim");
             let volume = volume.map(|v| serde_json::from_value(v).expect("a volume"));

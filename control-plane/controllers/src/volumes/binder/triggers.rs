@@ -1,4 +1,4 @@
-//! When the binder looks at claims and volumes again: nothing is asked for at intervals but what events have to repeat.
+//! The triggers that queue claims and volumes for the binder. Nothing is polled, except to renew Events.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -13,17 +13,18 @@ use super::{LastEvents, recycling, volume};
 use crate::context::{Context, Queue};
 use crate::support::{Meta, node_name};
 
-/// Index: the class of every volume that nobody has.
+/// The name of the index of unclaimed volumes by class.
 pub(super) const FREE: &str = "free by class";
 /// Index: the class of every claim that is not bound.
 const UNBOUND: &str = "unbound by class";
 /// Index: the volume that a claim names.
 const BY_VOLUME: &str = "by volume";
-/// The value of [`UNBOUND`] for claims that say nothing of a class, which differ from those that want none.
+/// The value of [`UNBOUND`] for claims that do not specify a class, as opposed to those that request no class.
 const NO_CLASS: &str = "?";
-/// A pod that has no node by then has trouble, and its claim says that it waits for it.
+/// The time after which a pod without a node is considered to have trouble, and its claim reports that it is waiting for the pod.
 const SCHEDULING_TIME: Duration = Duration::from_secs(15);
-/// Events are kept for an hour. Whoever asks later why a claim waits finds them renewed.
+/// The interval at which the Events of pending claims are renewed. Events expire after an hour, and users must still find out why a claim
+/// is pending.
 const RENEWAL: Duration = Duration::from_secs(45 * 60);
 
 pub(super) fn watch(context: &Context, queue: &Queue, last_events: &LastEvents) {
@@ -58,7 +59,7 @@ pub(super) fn watch(context: &Context, queue: &Queue, last_events: &LastEvents) 
     });
 }
 
-/// Looks at the claims that wait again and again.
+/// Periodically requeues the pending claims, so that their Events are renewed.
 async fn renew(queue: Queue, last_events: LastEvents) -> Result<(), Infallible> {
     loop {
         sleep(RENEWAL).await;
@@ -67,7 +68,7 @@ async fn renew(queue: Queue, last_events: LastEvents) -> Result<(), Infallible> 
     }
 }
 
-/// A claim that changed, and the volumes that belong to it.
+/// Queues each claim that changes, and the volumes that belong to it.
 fn on_claims(
     claims: &Informer<PersistentVolumeClaim>,
     volumes: &Informer<PersistentVolume>,
@@ -87,7 +88,7 @@ fn on_claims(
     });
 }
 
-/// A volume that changed, the claims that belong to it, and those that may want it.
+/// Queues each volume that changes, the claims that belong to it, and the claims that may match it.
 fn on_volumes(
     claims: &Informer<PersistentVolumeClaim>,
     volumes: &Informer<PersistentVolume>,
@@ -114,7 +115,7 @@ fn on_volumes(
     });
 }
 
-/// Claims that wait for a class, be it theirs or the default.
+/// Queues the claims that are waiting for a StorageClass, either their own or the default one, when a class changes.
 fn on_classes(context: &Context, claims: &Informer<PersistentVolumeClaim>, queue: &Queue) {
     let (queue, claims) = (queue.clone(), claims.clone());
     context.informer::<StorageClass>().on_change(move |change| {
@@ -131,7 +132,7 @@ fn on_classes(context: &Context, claims: &Informer<PersistentVolumeClaim>, queue
     });
 }
 
-/// Claims of new pods, which say later what they wait for, and volumes that a pod has emptied.
+/// Queues the pending claims of new pods, with a delay if the pod has no node yet, and the volumes of recycler pods.
 fn on_pods(context: &Context, claims: &Informer<PersistentVolumeClaim>, queue: &Queue) {
     let pods = context.informer::<Pod>();
     pods.add_index(BY_CLAIM, claim_keys);

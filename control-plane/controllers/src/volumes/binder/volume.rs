@@ -1,4 +1,4 @@
-//! What is to be done about a volume, by its claim. Pure.
+//! Decides the next step for a PersistentVolume, based on its claim. Pure.
 
 use api_client::storage::{self, reclaim_policy};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -13,23 +13,24 @@ pub(super) const BOUND: &str = "Bound";
 pub(super) const RELEASED: &str = "Released";
 pub(super) const FAILED: &str = "Failed";
 
-/// Holds volumes that kube-controller-manager deletes itself. Here nobody does: those who come from such a cluster lose it.
+/// The finalizer on volumes that kube-controller-manager deletes itself. Nothing here does that, so it is removed from volumes that were
+/// migrated from such a cluster.
 const OWN_FINALIZER: &str = "kubernetes.io/pv-controller";
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Nothing; if the claim is not bound yet, what is done about the claim ends it.
+    /// Nothing is to be done. If the claim is not bound yet, the claim's own reconciliation completes the binding.
     Rest,
     Enter(&'static str),
     /// The claim is gone or has another volume: the reclaim policy says what follows.
     Release,
-    /// The claim has another volume, and this one may serve others.
+    /// The claim is bound to another volume, so this volume becomes available again.
     Unbind,
-    /// The volume is kept for a claim that cannot use it.
+    /// The volume is reserved for a claim that cannot use it.
     VolumeMismatch,
 }
 
-/// `claim` is the one that the volume is bound to, if it exists.
+/// Decides the next step for a volume. `claim` is the claim to which the volume is bound, if that exists.
 pub(super) fn next_step(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) -> Step {
     let reference = storage::claim_ref(volume);
     if reference.is_none_or(|r| r.uid.as_deref().unwrap_or_default().is_empty()) {
@@ -72,12 +73,12 @@ pub(super) fn mismatch_events(
     )
 }
 
-/// What becomes of a volume whose claim is gone.
+/// The way in which a volume is reclaimed after its claim is gone.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Reclaim {
     /// An administrator, or the provisioner that made the volume, takes care of it.
     LeaveAlone,
-    /// Its files are deleted, and others may have it.
+    /// The volume's files are deleted, and it becomes available again.
     Recycle,
     Fail(VolumeEvent),
 }
@@ -118,7 +119,7 @@ fn deletion(volume: &PersistentVolume) -> Reclaim {
     Reclaim::Fail(VolumeEvent::warning("VolumeFailedDelete", message))
 }
 
-/// The volume without its binding; one that a user keeps for a claim stays kept for it.
+/// Returns the volume without its binding. A volume that a user reserved for a claim stays reserved.
 pub(super) fn unbound(volume: &PersistentVolume) -> PersistentVolume {
     let mut free = volume.clone();
     let is_ours = volume.annotation(storage::BOUND_BY_CONTROLLER).is_some();
@@ -133,7 +134,7 @@ pub(super) fn unbound(volume: &PersistentVolume) -> PersistentVolume {
     free
 }
 
-/// The volume as it is without [`OWN_FINALIZER`]; nothing if it has none.
+/// Returns the volume without [`OWN_FINALIZER`], or `None` if it does not have it.
 pub(super) fn without_own_finalizer(volume: &PersistentVolume) -> Option<PersistentVolume> {
     volume.has_finalizer(OWN_FINALIZER).then(|| {
         let mut changed = volume.clone();

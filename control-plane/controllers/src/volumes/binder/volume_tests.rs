@@ -1,4 +1,4 @@
-//! Tables of volumes, their claims, and what comes of them.
+//! Table-driven tests of the binder's decisions about volumes.
 
 use serde_json::{Value, json};
 
@@ -10,7 +10,7 @@ fn volume(spec: Value, annotations: Value) -> PersistentVolume {
 }
 
 #[test]
-fn a_volume_follows_its_claim() {
+fn a_volumes_next_step_depends_on_the_state_of_its_claim() {
     let check = |spec: Value, marks: Value, claim: Option<Value>, expect: Step| {
         let claim =
             claim.map(|spec| serde_json::from_value(json!({"spec": spec})).expect("a claim"));
@@ -34,7 +34,7 @@ fn a_volume_follows_its_claim() {
 }
 
 #[test]
-fn the_policy_says_what_becomes_of_a_released_volume() {
+fn the_reclaim_policy_decides_what_happens_to_a_released_volume() {
     let check = |policy: &str, source: Value, marks: Value, expect: Option<&str>| {
         let mut spec = json!({"persistentVolumeReclaimPolicy": policy});
         json_patch::merge(&mut spec, &source);
@@ -78,7 +78,7 @@ fn the_policy_says_what_becomes_of_a_released_volume() {
 }
 
 #[test]
-fn what_a_user_has_reserved_stays_reserved() {
+fn a_volume_reserved_by_a_user_stays_reserved_after_unbinding() {
     let reference = |volume: PersistentVolume| {
         let free = unbound(&volume);
         assert_eq!(free.annotation(storage::BOUND_BY_CONTROLLER), None);
@@ -92,7 +92,7 @@ fn what_a_user_has_reserved_stays_reserved() {
 }
 
 #[test]
-fn only_the_own_finalizer_goes() {
+fn only_the_pv_controller_finalizer_is_removed() {
     let mut volume = volume(json!({}), json!({}));
     assert_eq!(without_own_finalizer(&volume), None);
     let finalizers = [

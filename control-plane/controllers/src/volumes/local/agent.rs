@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 use super::{handle_of, node_of};
 use crate::support::{Meta, is_ready_node};
 
-/// How long an agent may take. Disks are slow where they must write all that they promise.
+/// The timeout of a call to an agent. Disks are slow if they must write all the space that they reserve.
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// What a claim asks for, as agents read it.
+/// The request with which an agent is asked to create a claim's volume.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct CreateVolumeRequest {
@@ -26,21 +26,21 @@ pub(super) struct CreateVolumeRequest {
     pub(super) claim: String,
 }
 
-/// What an agent has made.
+/// A volume that an agent has created.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct CreatedVolume {
-    /// Agents before 0.4 do not return it.
+    /// The volume's handle. Agents before 0.4 do not return it.
     pub(super) handle: String,
     pub(super) bytes: i64,
-    /// None: a raw device.
+    /// The file system type, or `None` for a raw block device.
     pub(super) fs_type: Option<String>,
     pub(super) path: String,
-    /// Whether a volume that has grown can be used whole before it is mounted again.
+    /// Whether an expanded volume's full size is usable before it is mounted again.
     pub(super) ready: bool,
 }
 
-/// Why there is no volume.
+/// The reason why an agent did not provide a volume.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct AgentError {
     message: String,
@@ -48,7 +48,7 @@ pub(super) struct AgentError {
 }
 
 impl AgentError {
-    /// Another node may do it.
+    /// Creates an error that is specific to one node, so that another node may succeed.
     pub(super) fn of_the_node(message: impl Into<String>) -> AgentError {
         AgentError {
             message: message.into(),
@@ -56,7 +56,7 @@ impl AgentError {
         }
     }
 
-    /// No node can do it now, or it is not known whether this one has.
+    /// Creates an error for which no other node is tried: no node can succeed now, or it is unknown whether this one has.
     pub(super) fn of_all(message: impl Into<String>) -> AgentError {
         AgentError {
             message: message.into(),
@@ -140,7 +140,7 @@ pub(super) async fn restore(
     })
 }
 
-/// Lets a volume have at least `bytes`.
+/// Asks the agent to expand a volume to at least `bytes`.
 pub(super) async fn expand(
     client: &Client,
     volume: &PersistentVolume,
@@ -180,7 +180,7 @@ mod tests {
     use api_machinery::Reason;
 
     #[test]
-    fn only_what_another_node_may_do_goes_elsewhere() {
+    fn only_node_specific_errors_allow_trying_another_node() {
         let check = |ready: &str, code: u16, expect: (bool, &str)| {
             let condition = json!({"type": "Ready", "status": ready, "lastTransitionTime": null});
             let node = json!({"metadata": {"name": "n"}, "status": {"conditions": [condition]}});

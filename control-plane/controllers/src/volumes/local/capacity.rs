@@ -1,6 +1,7 @@
-//! CSIStorageCapacity objects, one for each node and class: from them the scheduler knows where a claim fits.
+//! Publishes one CSIStorageCapacity object for each node and class, from which the scheduler learns where a claim fits.
 //!
-//! Agents report their free capacity as an annotation of their node. The same look at a node finds the volumes that nobody needs.
+//! Agents report their free capacity in an annotation on their Node. The same reconciliation of a node also finds the volumes that nothing
+//! needs.
 
 use std::sync::Arc;
 
@@ -20,12 +21,12 @@ use crate::support::Meta;
 use crate::volumes::provision::size;
 
 const NAMESPACE: &str = "kube-system";
-/// As external-provisioner marks what it keeps.
+/// The label that names the driver of a CSIStorageCapacity, as external-provisioner sets it.
 const DRIVER_LABEL: &str = "csi.storage.k8s.io/drivername";
 /// The index of capacities by their node's host name.
 const BY_HOST: &str = "local volumes by host name";
 
-/// Keys are those of nodes.
+/// Starts the capacity controller. Its queue holds the keys of nodes.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let nodes = context.informer::<Node>();
     let classes = context.informer::<StorageClass>();
@@ -124,7 +125,7 @@ fn tolerate<T>(
     }
 }
 
-/// Bytes that new volumes may take on the node; nothing if its agent makes none.
+/// Returns the bytes available for new volumes on the node, or `None` if its agent creates no volumes.
 pub(super) fn free_bytes(node: &Node) -> Option<u64> {
     node.annotation(CAPACITY)?.parse().ok()
 }
@@ -161,7 +162,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_node_reports_its_capacity_or_has_none() {
+    fn a_node_has_a_storage_capacity_only_if_its_agent_reports_one() {
         let check = |annotations: serde_json::Value, expect: Option<&str>| {
             let node = json!({"metadata": {"name": "n", "annotations": annotations}});
             let node = serde_json::from_value(node).expect("a node");

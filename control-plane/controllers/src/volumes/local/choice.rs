@@ -1,4 +1,5 @@
-//! What a claim asks of a node, which node gets it where the scheduler has not chosen one, and how its volume says where it is. Pure.
+//! Builds the agent request for a claim, selects a node if the scheduler has not, and builds the PersistentVolume that records the
+//! location. Pure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -57,7 +58,7 @@ fn parse_keep_seconds(text: Option<&str>, kind: &str) -> Result<u64, AgentError>
     })
 }
 
-/// What to ask an agent for.
+/// Builds the request with which an agent is asked to create the claim's volume.
 pub(super) fn wanted(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
@@ -140,7 +141,7 @@ pub(super) fn volume(
     volume
 }
 
-/// Where the volume is.
+/// Builds the part of a PersistentVolume's spec that says where the volume is.
 fn volume_spec(node: &Node, handle: &str, made: &CreatedVolume) -> PersistentVolumeSpec {
     // Agents keep this label at their node's name, by which the volume's node is found again.
     let hostname = NodeSelectorRequirement {
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_is_asked_for_or_refused_with_what_is_possible() {
+    fn a_claim_becomes_an_agent_request_or_an_error_that_lists_what_is_supported() {
         let check = |spec: Value, parameters: Value, expect: Result<(&str, bool), &str>| {
             let mut claim = json!({"metadata": {"name": "c", "namespace": "ns", "uid": "u"}, "spec": {
                 "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn the_node_with_the_most_capacity_gets_what_nobody_chose_a_node_for() {
+    fn a_claim_without_a_selected_node_goes_to_the_node_with_the_most_capacity() {
         let node = |name: &str, zone: &str, free_bytes: &str| {
             let node = json!({
                 "metadata": {"name": name, "labels": {"zone": zone}, "annotations": {"local.xebec.io/room": free_bytes}},

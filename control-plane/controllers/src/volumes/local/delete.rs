@@ -65,7 +65,7 @@ impl Local {
         }
     }
 
-    /// Returns whether the Node shows the result already.
+    /// Deletes the volume on its node, and returns whether the Node object already shows the result.
     async fn delete_on(&self, node: &Node, volume: &Arc<PersistentVolume>) -> Outcome<bool> {
         let seconds = self.keep_seconds(volume);
         let until = agent::delete_keeping(&self.context.client, node, volume, seconds).await;

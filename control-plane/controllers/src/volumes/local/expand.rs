@@ -1,4 +1,5 @@
-//! A bound claim asks for more: the agent gives it to the volume, while pods use it, and then volume and claim say so.
+//! Expands local volumes. When a bound claim requests more storage, the agent grows the volume while pods use it, and then the volume and
+//! the claim are updated.
 
 use std::sync::Arc;
 
@@ -13,10 +14,10 @@ use crate::error::Outcome;
 use crate::support::Meta;
 use crate::volumes::expansion::{self, Stage};
 
-/// The node has too little free space.
+/// The HTTP status with which an agent reports that its node has too little free space.
 const INSUFFICIENT_STORAGE: u16 = 507;
 
-/// Returns whether the volume has grown; if not, it is to be tried again.
+/// Expands a claim's volume to `wanted`. Returns whether the volume has grown. If not, the expansion must be retried.
 pub(super) async fn expand(
     context: &Context,
     claim: &Arc<PersistentVolumeClaim>,

@@ -1,5 +1,5 @@
-//! Volumes with data that no PersistentVolume stands for: younger than a restored snapshot, or retained and forgotten. They take
-//! space, so their Node gets a warning. Nothing is deleted.
+//! Reports orphaned volumes, which hold data but have no PersistentVolume: they are newer than a restored snapshot, or were retained and
+//! forgotten. They use space, so their Node gets a warning. Nothing is deleted.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use crate::support::Meta;
 
 /// Index: the node of every local volume.
 const BY_NODE: &str = "local volumes by node";
-/// An agent names a deleted volume for a moment longer.
+/// The delay before a warning about orphaned volumes, because an agent still reports a deleted volume for a moment.
 const GRACE: Duration = Duration::from_secs(5);
-/// Events expire after an hour.
+/// The interval at which the warning is repeated, because Events expire after an hour.
 const EVENT_INTERVAL: Duration = Duration::from_secs(1800);
-/// An event's message holds 1 KiB.
+/// The maximum number of volumes named in one warning, because an Event's message holds 1 KiB.
 const MAX_NAMED: usize = 8;
 
 pub(super) struct Orphaned {
@@ -33,7 +33,7 @@ pub(super) struct Orphaned {
 }
 
 impl Orphaned {
-    /// `queue` has the keys of nodes.
+    /// Creates the reporter of orphaned volumes. `queue` holds the keys of nodes.
     pub(super) fn new(context: &Context, queue: &Queue) -> Self {
         let volumes = context.informer::<PersistentVolume>();
         volumes.add_index(BY_NODE, |volume| {
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_volumes_that_nothing_stands_for_are_named() {
+    fn only_volumes_without_a_persistent_volume_are_reported_as_orphaned() {
         let known = HashSet::from(["pvc-1"]);
         assert_eq!(warning("", &known), None);
         assert_eq!(warning("pvc-1=default/a", &known), None);

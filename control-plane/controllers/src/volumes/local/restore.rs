@@ -1,5 +1,5 @@
-//! A claim is back with its old UID, after an undo or the restore of a snapshot: the node that keeps its deleted volume brings it
-//! back (ADR 0124). Such a claim names its volume, so it never gets an empty one.
+//! Restores the deleted volume of a claim that is back with its old UID, after an undo or the restore of a snapshot. The node that kept the
+//! volume restores it (ADR 0124). Such a claim names its volume, so it never gets an empty one.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::error::Outcome;
 use crate::support::{Meta, is_ready_node};
 
 impl Local {
-    /// Claims that appear, whose volume changes, or whose node has news of kept volumes.
+    /// Registers the handlers that queue a claim when it appears, when its volume changes, or when its node reports different kept volumes.
     pub(super) fn wake_for_restores(&self) {
         let keys = self.queue.clone();
         self.claims.on_change(move |change| {
@@ -82,7 +82,8 @@ impl Local {
         Ok(())
     }
 
-    /// The claim or its PersistentVolume names the node, so that no other node can offer data of its own.
+    /// Returns the node to ask for the claim's deleted volume. It comes from the claim or its PersistentVolume, so that no other node can
+    /// offer data of its own.
     fn node_to_ask<'a>(
         &self,
         claim: &'a PersistentVolumeClaim,
@@ -111,7 +112,8 @@ impl Local {
         Ok((node, made))
     }
 
-    /// The class may have been deleted with the claim. The volume's policy was `Delete`, whatever the class says.
+    /// Returns the StorageClass to use for a restored volume. The real class may have been deleted with the claim. The reclaim policy is
+    /// always `Delete`, as the volume's was.
     fn class_of_restored(&self, claim: &PersistentVolumeClaim) -> StorageClass {
         let name = storage::claim_class(claim).unwrap_or_default();
         let class = self.classes.get(&ObjectKey::new("", name));

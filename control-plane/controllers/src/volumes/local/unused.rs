@@ -1,5 +1,5 @@
-//! Volumes that a node has made and nobody knows of: a leader went down before it wrote the PersistentVolume, or a node did not answer
-//! in time and the claim went elsewhere. Agents name the volumes that no pod ever had, so there are no data to lose.
+//! Deletes volumes that a node created but that the cluster does not know: a leader went down before it wrote the PersistentVolume, or a
+//! node timed out and the claim went elsewhere. Agents list only volumes that no pod ever used, so no data can be lost.
 
 use std::sync::Arc;
 
@@ -10,12 +10,12 @@ use super::{agent, node_of};
 use crate::error::{Error, Outcome};
 use crate::support::{Meta, is_ready_node};
 
-/// Where agents name them, joined by commas.
+/// The Node annotation in which an agent lists its never-used volumes, separated by commas.
 const UNUSED: &str = "local.xebec.io/unused-volumes";
-/// Handles of volumes that were made for claims.
+/// The prefix of the handles of volumes that were created for claims.
 const PREFIX: &str = "pvc-";
 
-/// Has those deleted that no claim waits for and no PersistentVolume stands for.
+/// Has the node's agent delete the unused volumes that no claim is waiting for and that have no PersistentVolume.
 pub(super) async fn clear(
     client: &Client,
     node: &Node,

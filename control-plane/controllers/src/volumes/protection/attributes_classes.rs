@@ -1,4 +1,4 @@
-//! A deleted VolumeAttributesClass goes when no claim and no volume names it.
+//! Lets a deleted VolumeAttributesClass be removed once no claim and no volume names it.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     })
 }
 
-/// The objects that name classes; a class that one of them names no longer is looked at again.
+/// Returns the informer of objects that name classes, and queues a class when such an object stops naming it.
 fn users<K: Kind>(context: &Context, queue: &Queue, names: fn(&K) -> Vec<String>) -> Informer<K> {
     let users = context.informer::<K>();
     users.add_index(BY_CLASS, names);

@@ -1,6 +1,7 @@
-//! A deleted PersistentVolumeClaim goes when no pod uses it.
+//! Lets a deleted PersistentVolumeClaim be removed once no pod uses it.
 //!
-//! Keys are those of namespaces: the pods of one are read once for all of its claims that wait, however many were deleted.
+//! The queue holds the keys of namespaces, so that a namespace's pods are read once for all of its waiting claims, however many were
+//! deleted.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use crate::support::{Meta, node_name};
 const FINALIZER: &str = "kubernetes.io/pvc-protection";
 /// Index: the namespace of every claim whose finalizer is to be put on or taken off.
 const UNSETTLED: &str = "unsettled protection";
-/// Claims that are written at the same time.
+/// The number of claims that are written concurrently.
 const PARALLEL_WRITES: usize = 16;
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -102,8 +103,8 @@ impl Claims {
     }
 }
 
-/// Whether the pod keeps a deleted claim. One without a node does not: it can never start with that claim, and waits for a
-/// new one of the same name.
+/// Returns whether the pod blocks the removal of a deleted claim. An unscheduled pod does not: it can never start with that claim, and
+/// waits for a new one of the same name.
 fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
     !node_name(pod).is_empty()
         && claim_names(pod).any(|(name, is_ephemeral)| {
@@ -111,8 +112,8 @@ fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
         })
 }
 
-/// The node agent is done with the pod, or it was deleted by force. Only finalizers may still keep it, and these may wait
-/// for the claim.
+/// Returns whether the node agent is done with the pod, or the pod was force-deleted. Only finalizers may still keep it, and these may be
+/// waiting for the claim.
 fn is_shut_down(pod: &Pod) -> bool {
     pod.is_deleting() && pod.metadata.deletion_grace_period_seconds == Some(0)
 }
@@ -123,7 +124,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn who_uses_a_claim() {
+    fn only_scheduled_pods_that_can_still_use_a_claim_block_its_deletion() {
         let check = |expect: bool, what: &str, metadata: Value, node: &str, volume: Value| {
             let owner = json!([{"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "p", "controller": true}]);
             let claim = json!({"metadata": {"name": "p-data", "ownerReferences": owner}});

@@ -1,4 +1,4 @@
-//! A deleted PersistentVolume goes when it is bound to no claim.
+//! Lets a deleted PersistentVolume be removed once it is not bound to a claim.
 
 use std::sync::Arc;
 
@@ -48,7 +48,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_bound_volume_stays() {
+    fn a_bound_volume_is_protected_from_deletion() {
         let check = |phase: &str, expect| {
             let metadata =
                 json!({"deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": [FINALIZER]});

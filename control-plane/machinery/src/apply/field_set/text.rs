@@ -1,11 +1,11 @@
-//! Sets of fields and `fieldsV1` as JSON text, without values between them.
+//! Converts between field sets and `fieldsV1` JSON text directly, without building a `Value`.
 
 use super::{Entry, FieldSet, PathElement};
 use crate::apply::text::put_string;
 use crate::scan;
 
 impl FieldSet {
-    /// As [`FieldSet::from_json`]; `None` also for elements of unknown kinds.
+    /// Parses `fieldsV1` text like [`FieldSet::from_json`], but also returns `None` for path elements of unknown kinds.
     pub(in crate::apply) fn from_text(fields: &[u8]) -> Option<FieldSet> {
         let entries = children(fields).map(|(key, inner)| {
             let entry = Entry {
@@ -17,7 +17,7 @@ impl FieldSet {
         entries.collect::<Option<_>>().map(FieldSet::new)
     }
 
-    /// Writes the text of [`FieldSet::to_json`]. `is_member` is about the field that the set is below.
+    /// Writes the text of [`FieldSet::to_json`]. `is_member` says whether the set's parent field is a member itself.
     pub(in crate::apply) fn write(&self, is_member: bool, out: &mut Vec<u8>) {
         let mut before: &[u8] = if is_member { b"\".\":{}," } else { b"" };
         out.push(b'{');

@@ -1,4 +1,4 @@
-//! Endpoints and endpoint slices.
+//! Table columns of Endpoints and EndpointSlices.
 
 use serde_json::Value;
 
@@ -94,7 +94,7 @@ mod tests {
     use crate::columns::check::check;
 
     #[test]
-    fn three_are_shown() {
+    fn endpoints_row_shows_at_most_three_addresses() {
         check(
             &ENDPOINTS,
             json!({"metadata": {}, "subsets": [{"addresses": [{"ip": "10.0.0.1"}, {"ip": "fd00::1"}], "ports": [{"port": 80}, {"port": 81}]}]}),

@@ -1,4 +1,4 @@
-//! Ingresses and their classes.
+//! Table columns of Ingresses and IngressClasses.
 
 use serde_json::Value;
 
@@ -97,7 +97,7 @@ mod tests {
     use crate::columns::check::check;
 
     #[test]
-    fn ingresses() {
+    fn ingress_rows_show_the_expected_cells() {
         check(
             &INGRESS,
             json!({"metadata": {}, "spec": {"tls": [{}], "rules": [{"host": "a"}, {}, {"host": "b"}]},

@@ -1,4 +1,4 @@
-//! Services.
+//! Table columns of Services.
 
 use serde_json::Value;
 
@@ -90,7 +90,7 @@ mod tests {
     use crate::columns::check::check;
 
     #[test]
-    fn every_type() {
+    fn service_rows_show_the_expected_cells_for_each_type() {
         let ports = json!([{"port": 80, "protocol": "TCP", "nodePort": 30080}, {"port": 53, "protocol": "UDP"}]);
         check(
             &SERVICE,

@@ -6,13 +6,13 @@ use crate::schema::json::MAX_STRICT_ERRORS;
 use crate::schema::{Definition, Field};
 use crate::status::go_quote;
 
-/// A value does not fit its type. The API responds with 400 BadRequest with
-/// `KIND in version "VERSION" cannot be handled as a KIND: ` and this text.
+/// The error for a value that does not fit its type. The API responds with 400 BadRequest, and with `KIND in version "VERSION" cannot be
+/// handled as a KIND: ` followed by this text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     #[error("json: cannot unmarshal {value} into Go {location} of type {go_type}")]
     Mismatch {
-        /// What was found: `string`, `number 1.5`, `object`.
+        /// A description of the value that was found, such as `string`, `number 1.5` or `object`.
         value: String,
         go_type: String,
         location: Location,
@@ -23,7 +23,7 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// The same in the words of upstream's conversion from a map to a struct, which patched objects go through.
+    /// Words the error like upstream's conversion from a map to a struct, which patched objects go through.
     pub fn conversion_message(&self) -> String {
         let Self::Mismatch { value, go_type, .. } = self else {
             return self.to_string();
@@ -51,7 +51,7 @@ impl DecodeError {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Location {
     structure: Option<&'static str>,
-    /// Innermost first.
+    /// The field names that lead to the mismatch, the innermost first.
     path: Vec<&'static str>,
 }
 
@@ -93,20 +93,21 @@ impl DecodeError {
     }
 }
 
-/// A field that strict validation rejects and that otherwise is dropped, or its earlier values are.
+/// An unknown or duplicate field, which strict validation rejects. Otherwise an unknown field is dropped, as are a duplicate's earlier
+/// values.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StrictError {
     #[error("unknown field {}", go_quote(.0))]
     Unknown(String),
     #[error("duplicate field {}", go_quote(.0))]
     Duplicate(String),
-    /// Keys that a YAML document says more than once, a line for each.
+    /// The duplicate keys of a YAML document, one line for each.
     #[error("yaml: unmarshal errors:{}", .0.iter().map(|line| format!("\n  {line}")).collect::<String>())]
     Yaml(Vec<String>),
 }
 
 impl StrictError {
-    /// What a client is warned of that does not ask for strict validation.
+    /// Returns the warnings for a client that does not ask for strict validation.
     pub fn warnings(&self) -> Vec<String> {
         match self {
             Self::Yaml(lines) => lines.clone(),

@@ -1,4 +1,4 @@
-//! Tables of objects and what decoding makes of them.
+//! Table-driven tests of decoding objects by their schema.
 
 use serde_json::json;
 
@@ -28,7 +28,7 @@ fn check_error(api: &str, mut value: Value, expect: &str) {
 }
 
 #[test]
-fn normalises_as_go_would() {
+fn decoding_normalises_objects_as_go_would() {
     check(
         "/v1/ConfigMap",
         json!({"kind": "ConfigMap", "metadata": {"name": "a", "creationTimestamp": null, "labels": {}},
@@ -125,7 +125,7 @@ fn unknown_fields_are_pruned_and_reported() {
 }
 
 #[test]
-fn partial_keeps_what_is_stated() {
+fn partial_decoding_keeps_every_field_that_is_set() {
     let mut value =
         json!({"metadata": {"labels": {}}, "spec": {"hostNetwork": false, "nodeName": null}});
     let stated = value.clone();
@@ -135,7 +135,7 @@ fn partial_keeps_what_is_stated() {
 }
 
 #[test]
-fn wrong_types_speak_as_upstream() {
+fn wrong_type_errors_match_upstream() {
     let deployment = |spec: Value| json!({"metadata": {"name": "a"}, "spec": spec});
     let container =
         |container: Value| json!({"spec": {"template": {"spec": {"containers": [container]}}}});
@@ -198,7 +198,7 @@ fn wrong_types_speak_as_upstream() {
 }
 
 #[test]
-fn texts_that_do_not_parse_speak_as_upstream() {
+fn errors_for_unparsable_strings_match_upstream() {
     check_error(
         "/v1/Secret",
         json!({"data": {"a": "not base64"}}),
@@ -211,9 +211,9 @@ fn texts_that_do_not_parse_speak_as_upstream() {
     );
 }
 
-/// Upstream's own encoding of every type must come back as it is.
+/// Decoding leaves upstream's own encoding of every type unchanged.
 #[test]
-fn golden_objects_are_unchanged() {
+fn decoding_leaves_golden_objects_unchanged() {
     let Some(folder) = testbed_core::skip::outside_data("kubernetes/wire") else {
         return;
     };
@@ -265,7 +265,7 @@ fn difference(path: &str, before: &Value, after: &Value) -> String {
 }
 
 #[test]
-fn lists_of_nothing_do_not_grow_without_end() {
+fn zero_fields_added_to_lists_of_empty_objects_are_limited() {
     let pod = |n| json!({"spec": {"containers": vec![json!({}); n]}});
     let decode = |mut value| decode(Schema::global(), id("/v1/Pod"), &mut value, Form::Complete);
     assert_eq!(decode(pod(10_000)), Ok(vec![]));

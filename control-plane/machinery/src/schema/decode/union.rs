@@ -6,8 +6,8 @@ use super::{DecodeError, Decoder};
 use crate::schema::{Definition, Type};
 
 impl Decoder<'_> {
-    /// Decodes a value whose form is free. Those that may be schemas are decoded as such; as upstream's decode themselves,
-    /// their unknown fields go without a word.
+    /// Decodes a free-form value. A value that may be a schema is decoded as one, and its unknown fields are dropped silently, as
+    /// upstream's custom decoders do.
     pub(super) fn union(
         &mut self,
         definition: &Definition,

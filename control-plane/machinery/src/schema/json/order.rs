@@ -1,7 +1,7 @@
-//! Where strict errors stand in a document: upstream's decoder reports unknown and duplicate fields in the order of the text.
+//! Orders strict errors by their position in the document, as upstream's decoder reports unknown and duplicate fields.
 //!
-//! Duplicates are found when a document is parsed and unknown fields when the value is decoded. The text is walked once more
-//! only where it has both.
+//! Duplicates are found when a document is parsed, and unknown fields when the value is decoded. The text is walked again only if it has
+//! both.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -12,7 +12,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Seq
 use super::{MAX_PATH_BYTES, shown};
 use crate::schema::StrictError;
 
-/// Puts the errors about a document into the order in which its text gives rise to them.
+/// Sorts the errors by the position in `document` that causes each.
 pub fn in_document_order(document: &[u8], errors: &mut [StrictError]) {
     let unknown = |error: &StrictError| matches!(error, StrictError::Unknown(_));
     if errors.iter().all(unknown) || !errors.iter().any(unknown) {
@@ -45,7 +45,7 @@ pub fn in_document_order(document: &[u8], errors: &mut [StrictError]) {
 
 #[derive(Default)]
 struct Positions {
-    /// Path and whether its first or second occurrence is meant, with the error's index.
+    /// The index of each error still to be located, keyed by its path and by whether it is about the first or second occurrence.
     expected: HashMap<(String, u8), usize>,
     /// For each error the number of errors before it.
     order: Vec<usize>,
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unknown_and_duplicate_fields_are_reported_as_they_stand() {
+    fn unknown_and_duplicate_fields_are_reported_in_document_order() {
         let unknown = |path: &str| StrictError::Unknown(path.to_owned());
         let duplicate = |path: &str| StrictError::Duplicate(path.to_owned());
         let text = br#"{"a":1,"spec":{"replicas":1,"x":1,"replicas":2},"list":[{},{"y":1}],"a":2}"#;

@@ -2,7 +2,7 @@
 //!
 //! It is here for messages only: it runs after parsing failed. It builds no values.
 
-/// Go's message for the first syntax error; `None` if Go would take the text.
+/// Returns Go's message for the first syntax error, or `None` if Go would accept the text.
 pub(super) fn explain(bytes: &[u8]) -> Option<String> {
     let mut scanner = Scanner { bytes, at: 0 };
     scanner.document().err()
@@ -52,7 +52,7 @@ impl Scanner<'_> {
         }
     }
 
-    /// After a value: closes containers until another value must follow; `true` at the end of the document.
+    /// Closes containers after a value until another value must follow. Returns `true` at the end of the document.
     fn close(&mut self, open: &mut Vec<Open>) -> Result<bool, String> {
         loop {
             let next = match open.last() {

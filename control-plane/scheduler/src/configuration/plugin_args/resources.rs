@@ -15,7 +15,7 @@ struct ResourceSpec {
     weight: Option<i64>,
 }
 
-/// Resources with weights, CPU and memory by default.
+/// Validates a list of resources with weights. An empty list defaults to CPU and memory.
 fn resources(
     specs: &[ResourceSpec],
     most: i64,
@@ -133,7 +133,7 @@ pub fn fit(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: &mut Er
     };
 }
 
-/// Points of a line, with scores on the scale that plugins use.
+/// Validates the points of a scoring function's shape, and scales their scores to the range that plugins use.
 fn shape(points: &[Point], path: &FieldPath<'_>, errors: &mut Errors) -> Vec<(i64, i64)> {
     if points.is_empty() {
         errors.push(FieldError::required(

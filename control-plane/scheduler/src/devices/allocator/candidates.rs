@@ -1,4 +1,4 @@
-//! The devices that suit a request taken alone: selected, free, tolerated, large enough.
+//! Lists the devices that satisfy a request on its own: they are selected, free, tolerated and large enough.
 
 use std::collections::HashMap;
 
@@ -19,12 +19,12 @@ use crate::devices::selectors::attribute_value;
 use crate::devices::usage::{DeviceUsage, amount};
 use crate::node_info::NodeInfo;
 
-/// Pool, counter set and counter.
+/// The identity of a shared counter: its pool, its counter set and its name.
 pub type CounterId<'a> = (&'a PoolId, &'a str, &'a str);
 
 /// A request, with its alternatives in the order of preference.
 pub struct Request<'a> {
-    /// Index of its claim.
+    /// The index of the claim that the request belongs to.
     pub claim: usize,
     pub alternatives: Vec<Alternative<'a>>,
 }
@@ -39,14 +39,14 @@ impl Request<'_> {
     }
 }
 
-/// `exactly`, or an entry of `firstAvailable`.
+/// A concrete device request: either `exactly` or one entry of `firstAvailable`.
 pub struct Wanted<'a> {
-    /// Of the request.
+    /// The name of the request that this belongs to.
     parent: &'a str,
-    /// `REQUEST` or `REQUEST/SUBREQUEST`.
+    /// The full name: `REQUEST` or `REQUEST/SUBREQUEST`.
     pub name: String,
     pub class: &'a str,
-    /// None for all devices.
+    /// The number of devices requested, or `None` for all matching devices.
     count: Option<i64>,
     pub admin_access: bool,
     selectors: &'a [DeviceSelector],
@@ -82,7 +82,7 @@ impl<'a> Wanted<'a> {
         exactly.chain(listed).collect()
     }
 
-    /// Whether the `requests` of a constraint or a configuration mean this one.
+    /// Returns whether the `requests` list of a constraint or configuration includes this request. An empty list includes all.
     pub fn is_among(&self, names: Option<&[String]>) -> bool {
         let names = names.unwrap_or_default();
         names.is_empty()
@@ -101,44 +101,44 @@ impl<'a> Wanted<'a> {
 pub struct Alternative<'a> {
     pub wanted: Wanted<'a>,
     pub class: &'a DeviceClass,
-    /// At least 1.
+    /// The number of devices to allocate, which is at least 1.
     pub count: usize,
     pub candidates: Vec<Candidate<'a>>,
-    /// A selector failed on the device after the last candidate. That matters only if these do not suffice.
+    /// The error of a selector that failed on the device after the last candidate. It matters only if the candidates do not suffice.
     pub error: Option<AllocationError>,
 }
 
 pub struct Candidate<'a> {
     pub offer: Offer<'a>,
     pub capacities: Vec<Draw<&'a str>>,
-    /// Empty for a device that is allocated already: its counters are consumed once.
+    /// The shared counters that the device would consume. Empty if it is already allocated, because its counters are consumed only once.
     pub counters: Vec<Draw<CounterId<'a>>>,
     pub constrained: Vec<Constrained<'a>>,
 }
 
 /// A device's value of the attribute that a constraint is about.
 pub struct Constrained<'a> {
-    /// Index in the claim.
+    /// The index of the constraint in the claim.
     pub constraint: usize,
     pub must_differ: bool,
     pub value: DeviceValue<'a>,
 }
 
-/// What a request makes of a device.
+/// Whether a device can serve a request.
 enum Suits<'a> {
     Yes(Candidate<'a>),
-    /// It is one of those that the request means, and cannot be had.
+    /// The request selects the device, but the device is not available.
     Unavailable,
     No,
 }
 
-/// Lists candidates on one node.
+/// Lists the candidate devices for requests on one node.
 pub struct Candidates<'a> {
     devices: &'a Devices,
     node: &'a NodeInfo,
     pools: &'a [&'a Pool],
     steps: &'a Steps,
-    /// What allocated devices have left, for the pools that were asked about.
+    /// The remaining value of each counter after the allocated devices, for the pools examined so far.
     counters: HashMap<CounterId<'a>, Quantity>,
 }
 
@@ -213,7 +213,8 @@ impl<'a> Candidates<'a> {
         })
     }
 
-    /// Nobody knows what all devices are while a pool is not complete.
+    /// Returns the complete pools. Fails for a request for all devices if a pool is incomplete or invalid, because the full set of devices
+    /// is then unknown.
     fn usable_pools(
         &self,
         claim: &ResourceClaim,
@@ -330,7 +331,7 @@ impl<'a> Candidates<'a> {
         draws.collect()
     }
 
-    /// Devices for other nodes consume the pool's counters too.
+    /// Computes the remaining value of the pool's counters. Allocated devices of other nodes consume them too.
     fn count_pool(&mut self, pool: &'a Pool) {
         for set in pool.counter_sets() {
             for (name, counter) in &set.counters {
@@ -364,7 +365,7 @@ fn consumption<'a>(
     })
 }
 
-/// None where the device lacks an attribute that a constraint is about.
+/// Returns the device's values of the attributes that the claim's constraints refer to, or `None` if it lacks one.
 fn constrained<'a>(
     claim: &ResourceClaim,
     wanted: &Wanted<'_>,

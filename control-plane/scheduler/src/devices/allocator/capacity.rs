@@ -9,16 +9,16 @@ use k8s_openapi::api::resource::v1::{
 
 use crate::devices::usage::{DeviceUsage, amount};
 
-/// A part of a capacity or of a counter.
+/// An amount that a request consumes of a device capacity or of a shared counter.
 #[derive(Clone, Copy, Debug)]
 pub struct Draw<K> {
     pub of: K,
     pub amount: Quantity,
-    /// Before this search.
+    /// The amount that was available before this search began.
     pub available: Quantity,
 }
 
-/// What the request takes of each capacity; none if the device cannot give that.
+/// Returns the amount that the request consumes of each of the device's capacities, or `None` if the device cannot provide it.
 pub fn draws<'a>(
     device: &'a Device,
     wanted: Option<&CapacityRequirements>,
@@ -47,7 +47,7 @@ pub fn draws<'a>(
     draws.collect()
 }
 
-/// The amount rounded up to what the policy allows; none if it allows nothing so large.
+/// Rounds the requested amount up to a value that the capacity's policy allows. Returns `None` if it allows no value that large.
 fn consumed(asked: Option<Quantity>, capacity: &DeviceCapacity) -> Option<Quantity> {
     let policy = capacity.request_policy.as_ref();
     let Some(asked) = asked else {
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_rounded_up_to_what_the_policy_allows() {
+    fn capacity_requests_are_rounded_up_to_a_value_that_the_policy_allows() {
         let check = |policy: &Value, asked: Option<&str>, expect: Option<&str>| {
             let capacity = json!({"value": "8Gi", "requestPolicy": policy});
             let capacity: DeviceCapacity = serde_json::from_value(capacity).unwrap();

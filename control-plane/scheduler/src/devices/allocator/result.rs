@@ -52,7 +52,7 @@ fn device(pick: &Pick<'_>) -> DeviceRequestAllocationResult {
     }
 }
 
-/// That of the classes, then the claim's own, which drivers let win.
+/// Collects the device configuration of an allocation: that of the classes first, then the claim's own, which drivers give precedence.
 fn configuration(claim: &ResourceClaim, picks: &[&Pick<'_>]) -> Vec<DeviceAllocationConfiguration> {
     let mut chosen: Vec<&Alternative<'_>> = picks.iter().map(|pick| pick.alternative).collect();
     chosen.dedup_by(|a, b| a.wanted.name == b.wanted.name);
@@ -91,7 +91,8 @@ fn configuration(claim: &ResourceClaim, picks: &[&Pick<'_>]) -> Vec<DeviceAlloca
     all
 }
 
-/// None for all nodes. The selector of a slice or a device has one term.
+/// Returns the selector of the nodes that can use all picked devices, or `None` for all nodes. The selector of a slice or a device has one
+/// term.
 fn node_selector(picks: &[&Pick<'_>], node: &str) -> Option<NodeSelector> {
     let (mut expressions, mut fields) = (Vec::new(), Vec::new());
     for offer in picks.iter().map(|pick| pick.candidate.offer) {

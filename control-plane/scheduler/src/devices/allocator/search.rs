@@ -1,5 +1,5 @@
-//! The first combination of candidates that fits together, by backtracking: no device twice, no constraint broken, no
-//! capacity or counter overdrawn. Its only state is the stack of picks.
+//! Finds the first compatible combination of candidate devices by backtracking: no device is used twice, no constraint is violated, and no
+//! capacity or counter is exceeded. The only state is the stack of picks.
 
 use std::collections::HashSet;
 
@@ -9,12 +9,12 @@ use super::candidates::{Alternative, Candidate, Request};
 use super::capacity::Draw;
 use super::{AllocationError, CLAIM_LIMIT, Steps};
 
-/// A device for a request.
+/// A device that the search has tentatively chosen for a request.
 pub struct Pick<'a> {
     pub claim: usize,
     pub alternative: &'a Alternative<'a>,
     pub candidate: &'a Candidate<'a>,
-    /// No earlier pick has this device, so this one consumes its counters.
+    /// Whether this is the first pick of its device, and therefore consumes the device's counters.
     is_first: bool,
 }
 
@@ -24,7 +24,7 @@ struct Search<'a> {
     picks: Vec<Pick<'a>>,
 }
 
-/// The picks in the order of the requests; none if there is no combination.
+/// Searches for a combination of devices. Returns the picks in request order, or `None` if there is no combination.
 pub fn run<'a>(
     requests: &'a [Request<'a>],
     steps: &'a Steps,
@@ -76,7 +76,7 @@ fn are_too_few(requests: &[Request<'_>], steps: &Steps) -> Result<bool, Allocati
     Ok(false)
 }
 
-/// The request's candidates, if it shares none of them.
+/// Returns the request's candidate devices, or `None` if any of them would be shared or used with admin access.
 fn exclusive_devices(request: &Request<'_>) -> Option<HashSet<*const Device>> {
     let mut devices = HashSet::new();
     for alternative in &request.alternatives {
@@ -91,7 +91,7 @@ fn exclusive_devices(request: &Request<'_>) -> Option<HashSet<*const Device>> {
 }
 
 impl<'a> Search<'a> {
-    /// Whether this request and all later ones can be served.
+    /// Returns whether the request at index `at` and all later requests can be satisfied.
     fn request(&mut self, at: usize) -> Result<bool, AllocationError> {
         let Some(request) = self.requests.get(at) else {
             return Ok(true);
@@ -114,7 +114,8 @@ impl<'a> Search<'a> {
         Ok(false)
     }
 
-    /// Picks the missing devices among the candidates from `from` on: their order does not matter.
+    /// Picks the `missing` devices from the candidates at index `from` and later. Earlier ones need no retry, because the order of picks
+    /// does not matter.
     fn devices(
         &mut self,
         at: usize,
@@ -142,7 +143,7 @@ impl<'a> Search<'a> {
         Ok(false)
     }
 
-    /// None if the device does not go with those that were picked before.
+    /// Tries to pick a candidate. Returns `None` if it is incompatible with the earlier picks.
     fn pick(
         &self,
         claim: usize,
@@ -185,7 +186,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Whether there is enough for these draws after the earlier ones.
+/// Returns whether enough capacity remains for `draws` after the `earlier` draws.
 fn fit<'a, K, I>(draws: &[Draw<K>], earlier: impl Fn() -> I) -> bool
 where
     K: PartialEq + 'a,

@@ -1,4 +1,4 @@
-//! Which devices a claim gets.
+//! Tests of which devices a claim is allocated.
 
 use super::*;
 
@@ -18,7 +18,7 @@ fn on_numa(nodes: &[i64]) -> Value {
 }
 
 #[tokio::test]
-async fn selectors_choose_and_their_errors_stop_the_pod() {
+async fn selectors_choose_devices_and_their_errors_fail_the_pod() {
     let mut world = World::new();
     world.slice("s", on_numa(&[0, 1, 1]));
     let second = only(selecting("device.attributes['example.com'].numa == 1"));
@@ -36,7 +36,7 @@ async fn selectors_choose_and_their_errors_stop_the_pod() {
 }
 
 #[tokio::test]
-async fn constraints_make_the_search_go_back() {
+async fn constraints_make_the_device_search_backtrack() {
     let mut world = World::new();
     world.slice("s", on_numa(&[0, 1, 1, 0, 0, 2]));
     let requests = [
@@ -55,7 +55,7 @@ async fn constraints_make_the_search_go_back() {
 }
 
 #[tokio::test]
-async fn all_means_all_of_complete_pools_and_administrators_take_nothing_away() {
+async fn allocation_mode_all_needs_complete_pools_and_admin_access_consumes_nothing() {
     let mut world = World::new();
     let all = only(json!({"allocationMode": "All"}));
     assert_eq!(world.ask(all.clone()).await, NO_DEVICES);
@@ -110,7 +110,7 @@ async fn the_first_alternative_that_any_node_has_wins_with_its_configuration() {
 }
 
 #[tokio::test]
-async fn taints_keep_claims_away_that_do_not_tolerate_them() {
+async fn tainted_devices_go_only_to_claims_that_tolerate_them() {
     let mut world = World::new();
     let devices = ["NoExecute", "NoSchedule", "None"]
         .map(|effect| json!({"name": effect, "taints": [{"key": "k", "effect": effect}]}));
@@ -146,7 +146,7 @@ async fn partitions_share_counters_also_across_nodes() {
 }
 
 #[tokio::test]
-async fn a_shareable_device_is_given_until_its_capacity_is_consumed() {
+async fn shareable_device_is_allocated_until_its_capacity_is_consumed() {
     let mut world = World::new();
     let device = json!({"name": "nic", "allowMultipleAllocations": true, "capacity": {"bandwidth": {"value": "10G"}}});
     let selector = json!({"nodeSelectorTerms": [{"matchExpressions": [{"key": "host", "operator": "In", "values": ["b"]}]}]});
@@ -173,7 +173,7 @@ async fn a_shareable_device_is_given_until_its_capacity_is_consumed() {
 }
 
 #[tokio::test]
-async fn a_hopeless_search_ends() {
+async fn device_search_without_a_solution_terminates() {
     let mut world = World::new();
     world.slice("s", on_numa(&Vec::from_iter((0..31).map(|at| at / 2))));
     let halves = json!({"requests": [exactly("x", json!({"count": 16})), exactly("y", json!({"count": 16}))]});

@@ -1,4 +1,4 @@
-//! Random histories and random claims, against plain models.
+//! Property tests that check random operation sequences and random claims against simple models.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -11,13 +11,13 @@ const CAPACITY: i64 = 3;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// A pod for one of the claims is decided about.
+    /// The scheduler decides about a pod that uses one of the claims.
     Decide(usize),
-    /// The tasks of a placed pod run. The write may time out, committed or not.
+    /// The pre-bind tasks of a placed pod run. The write may time out, whether it is committed or not.
     Write(usize, Option<bool>),
     /// A placed pod is deleted before its tasks run.
     Cancel(usize),
-    /// Rollbacks run.
+    /// The pending rollbacks run.
     Settle,
     /// The informer shows some changes.
     See(usize),
@@ -45,7 +45,7 @@ fn run(test: impl Future<Output = ()>) {
     runtime.unwrap().block_on(test);
 }
 
-/// A new term, whose informer begins with what is stored.
+/// Starts a scheduler for a new leadership term, whose informer begins with the stored claims.
 fn leader(api: Arc<Api>) -> World {
     let mut store = api.0.lock();
     store.unseen = store.claims.values().cloned().map(applied).collect();
@@ -71,7 +71,7 @@ fn leader(api: Arc<Api>) -> World {
     world
 }
 
-/// What the store has given away of each device must be there.
+/// Asserts that the stored allocations of each device do not exceed its capacity.
 fn assert_nothing_twice(world: &World) {
     let mut given = BTreeMap::<String, i64>::new();
     for claim in world.api.0.lock().claims.values() {
@@ -158,10 +158,10 @@ async fn history(steps: Vec<Step>) {
 
 /// A device's NUMA node, and what it consumes of a counter of 4.
 type Device = (i64, i64);
-/// A count, and the least NUMA node that it takes.
+/// A model request: the number of devices, and the lowest NUMA node that it accepts.
 type Request = (usize, i64);
 
-/// Whether giving each device to the request of that number (or to none) serves the claim.
+/// Returns whether the assignment `given`, which maps each device to a request index or to none, satisfies the claim.
 fn serves(
     devices: &[Device],
     requests: &[Request],
@@ -242,12 +242,12 @@ async fn compare(devices: Vec<Device>, requests: Vec<Request>, constraint: Optio
 
 proptest! {
     #[test]
-    fn no_device_is_given_twice_or_lost(steps in vec(step(), 1..60)) {
+    fn no_device_is_allocated_twice_or_leaked(steps in vec(step(), 1..60)) {
         run(history(steps));
     }
 
     #[test]
-    fn the_search_finds_a_combination_exactly_where_trying_all_does(
+    fn device_search_agrees_with_brute_force(
         devices in vec((0..3i64, 0..3i64), 1..7),
         requests in vec((1..3usize, 0..2i64), 1..4),
         constraint in any::<Option<bool>>(),

@@ -16,7 +16,7 @@ use crate::filters::{Diagnosis, Filters};
 use crate::framework::{Cycle, PostFilterResult, TaskError};
 use crate::pod_info::PodInfo;
 
-/// Before a write that the API has rejected is tried again.
+/// The delay before a write that the API server rejected is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 pub fn post_filter<'a>(
@@ -79,7 +79,8 @@ pub fn post_filter<'a>(
     }
 }
 
-/// The claim without the pod's reservation, and without devices where no other remains. None if that changes nothing.
+/// Returns the claim without the pod's reservation, and deallocated if no other reservation remains. Returns `None` if that changes
+/// nothing.
 fn given_up(claim: &ResourceClaim, pod: &PodInfo) -> Option<ResourceClaim> {
     if !consumers(claim).is_empty() && !is_reserved_for(claim, &pod.pod) {
         return None;
@@ -135,7 +136,8 @@ pub fn without_finalizer(claim: &ResourceClaim) -> ResourceClaim {
     changed
 }
 
-/// The pod's status forgets the claim first: the next node may serve the pod by a device plugin.
+/// Deletes the pod's claim for extended resources. The claim is removed from the pod's status first, because the next node may serve the
+/// pod with a device plugin.
 async fn delete(
     client: Client,
     pod: Arc<PodInfo>,

@@ -17,9 +17,9 @@ use crate::devices::{BindingState, Sent, WriteLock, version};
 use crate::framework::Handle;
 use crate::pod_info::PodInfo;
 
-/// Attempts at a reservation while others change the claim.
+/// The maximum number of attempts to reserve a claim while other writers cause conflicts.
 const CONFLICTS_LIMIT: usize = 8;
-/// Between two looks at the informer, while a driver attaches devices.
+/// The interval at which the informer's claims are polled while a driver attaches devices.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Seconds between the attempts to settle an allocation whose outcome is unknown.
 const SETTLE_BACKOFF: [u64; 9] = [1, 2, 5, 10, 30, 60, 120, 300, 600];
@@ -53,22 +53,22 @@ fn failed(action: &'static str, object: &ObjectKey) -> impl FnOnce(Status) -> Pr
     }
 }
 
-/// Devices for a claim that had none at the decision.
+/// A new allocation for a claim that had no devices when the pod was scheduled.
 pub struct Allocation {
-    /// Without a resourceVersion, it is still to be created.
+    /// The claim to allocate. If it has no resourceVersion, it has yet to be created.
     pub claim: Arc<ResourceClaim>,
     pub result: AllocationResult,
     pub sent: Sent,
 }
 
-/// What is to be done before one pod is bound.
+/// The allocations and reservations to write before one pod is bound.
 pub struct Binding {
     pub pod: Arc<PodInfo>,
     pub node: String,
-    /// Claims that need only a reservation.
+    /// The claims that are already allocated and need only a reservation.
     pub allocated: Vec<(Arc<ResourceClaim>, WriteLock)>,
     pub allocations: Vec<Allocation>,
-    /// For the last of the allocations, where that is for extended resources.
+    /// The container mappings for the last allocation, if that one is for extended resources.
     pub mappings: Option<Vec<ContainerExtendedResourceRequest>>,
 }
 
@@ -126,7 +126,8 @@ fn is_unchanged(before: &ResourceClaim, now: &ResourceClaim) -> Result<(), PreBi
     }
 }
 
-/// Reads the claim first, also where the informer shows the reservation: a deallocation may have been faster.
+/// Reserves the claim for the pod. It reads the claim first even if the informer shows the reservation, because the claim may have been
+/// deallocated since.
 async fn reserve(
     client: &Client,
     pod: &Pod,
@@ -152,7 +153,7 @@ async fn reserve(
 }
 
 impl Allocation {
-    /// A conflict is not retried here: the pod's next attempt decides again.
+    /// Writes the allocation to the claim. A conflict is not retried, because the pod's next attempt decides again.
     async fn write(&self, client: &Client, pod: &Pod) -> Result<ResourceClaim, PreBindError> {
         let key = ObjectKey::of(self.claim.as_ref());
         let mut claim = ResourceClaim::clone(&self.claim);
@@ -183,8 +184,8 @@ impl Allocation {
     }
 }
 
-/// Removes the finalizer again where an allocation has failed, timed out or was cancelled. Either that write or the
-/// allocation gives the claim its next version, which ends the allocation's time in flight.
+/// A guard that removes the claim's finalizer again if an allocation failed, timed out or was cancelled. Either that write or the
+/// allocation gives the claim a new version, after which the allocation is no longer in flight.
 struct Unsettled(Option<(Client, ResourceClaim)>);
 
 impl Drop for Unsettled {

@@ -1,7 +1,6 @@
-//! Writes what was found for a pod's claims, and waits until binder and provisioners have done their part.
+//! Writes the volume bindings chosen for a pod's claims, and waits until the binder and the provisioners have completed them.
 //!
-//! Nothing is polled: the scheduler's cache signals when something about the claims, the node
-//! or the pod has changed.
+//! Nothing is polled: the scheduler's cache signals when the claims, the node or the pod have changed.
 
 use std::sync::Arc;
 
@@ -18,17 +17,17 @@ use super::progress::{Progress, version};
 use crate::framework::Handle;
 use crate::pod_info::PodInfo;
 
-/// The claims of a pod that get their volumes now.
+/// The claims of a pod that are being bound to volumes.
 pub struct Binding {
     pub pod: Arc<PodInfo>,
     pub node: String,
-    /// Each claim with the volume that was found; none if one is to be made.
+    /// Each claim with the existing volume chosen for it, or `None` if one is to be provisioned.
     pub found: Vec<(PersistentVolumeClaim, Option<PersistentVolume>)>,
-    /// Signals when it is worth looking again.
+    /// Notified when the claims, the node or the pod have changed, so that progress is checked again.
     pub changed: Arc<Notify>,
 }
 
-/// The API as the informers show it.
+/// The informers' cached views of the objects that volume binding reads.
 struct Listers {
     pods: Informer<Pod>,
     nodes: Informer<Node>,
@@ -46,7 +45,7 @@ impl Binding {
         bound
     }
 
-    /// Says on the pod where it will run, as long as it waits. Nothing depends on it.
+    /// Sets or clears the pod's nominated node while it waits for its volumes. This is only informational, so errors are ignored.
     async fn announce(&self, node: Option<&str>, client: &Client) {
         let patch = Patch::Merge(json!({
             "metadata": {"uid": self.pod.uid},
@@ -79,7 +78,7 @@ impl Binding {
         outcome.map_err(|why| format!("binding volumes: {why}"))
     }
 
-    /// Returns the version of each object that was written: older ones say nothing about the outcome.
+    /// Writes the bindings and returns the resourceVersion of each written object. Older versions say nothing about the outcome.
     async fn write(&self, client: &Client) -> Result<Vec<u64>, String> {
         let mut versions = Vec::with_capacity(self.found.len());
         for (claim, volume) in &self.found {
@@ -92,7 +91,7 @@ impl Binding {
         Ok(versions)
     }
 
-    /// Gives the volume to the claim, if nobody else has changed it since it was chosen.
+    /// Binds the volume to the claim, provided that the volume has not changed since it was chosen.
     async fn take(
         &self,
         volume: &PersistentVolume,
@@ -116,7 +115,7 @@ impl Binding {
         }
     }
 
-    /// Asks for a new volume that the node can use.
+    /// Requests that a volume for the claim be provisioned for the selected node.
     async fn ask(&self, claim: &PersistentVolumeClaim, client: &Client) -> Result<u64, Status> {
         let metadata = &claim.metadata;
         if annotation(metadata, SELECTED_NODE) == Some(&self.node) {

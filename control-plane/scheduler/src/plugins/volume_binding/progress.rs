@@ -1,22 +1,22 @@
-//! What became of a claim after its volume was chosen: done, under way, or failed in upstream's words. Pure.
+//! Determines the state of a claim after its volume was chosen: bound, in progress, or failed with upstream's message. Pure.
 
 use api_client::ObjectKey;
 use api_client::storage::{SELECTED_NODE, annotation, claim_ref, is_bound, is_reachable};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-/// What the API shows now.
+/// The current state of a claim's binding, as the API shows it.
 pub struct Progress<'a> {
     pub claim: Option<&'a PersistentVolumeClaim>,
     /// The volume that was given to the claim, or that the claim names.
     pub volume: Option<&'a PersistentVolume>,
     pub node: &'a Node,
-    /// The version that the scheduler wrote. An older one says nothing yet.
+    /// The resourceVersion that the scheduler wrote. An older version says nothing about the outcome.
     pub written: u64,
 }
 
 impl Progress<'_> {
-    /// Whether the claim has the volume of that name, which was there before.
+    /// Returns whether the claim is bound to the pre-existing volume with that name.
     pub fn is_given(&self, claim: &ObjectKey, volume: &str) -> Result<bool, String> {
         let missing =
             |kind: &str, name: &str| format!("failed to check binding: {kind} {name:?} not found");
@@ -37,7 +37,7 @@ impl Progress<'_> {
         Ok(is_bound(claim))
     }
 
-    /// Whether the claim has a new volume.
+    /// Returns whether the claim is bound to a newly provisioned volume.
     pub fn is_made(&self, claim: &ObjectKey) -> Result<bool, String> {
         let now = self.claim.ok_or_else(|| {
             let claim = claim.to_string();
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_is_given_when_the_claim_is_bound() {
+    fn binding_to_an_existing_volume_is_done_when_the_claim_is_bound() {
         let bound = claim("11", json!({"pv.kubernetes.io/bind-completed": "yes"}), "v");
         let open = claim("9", json!(null), "");
         let of_claim = |host: &str| json!({"claimRef": {"uid": "u"}, "nodeAffinity": on(host)});
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_is_made_for_the_chosen_node_or_not_at_all() {
+    fn provisioning_succeeds_only_with_a_volume_for_the_selected_node() {
         let selected = |node: &str| json!({SELECTED_NODE: node});
         let bound = json!({SELECTED_NODE: "n", "pv.kubernetes.io/bind-completed": "yes"});
         let here = || Some(volume("12", json!({"nodeAffinity": on("n")})));

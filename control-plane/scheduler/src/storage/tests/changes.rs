@@ -1,4 +1,4 @@
-//! What was assumed for other pods, and whom a change wakes.
+//! Tests of the bindings assumed for other pods, and of which pods a storage change wakes.
 
 use super::*;
 use crate::storage::changes::Requeue;
@@ -27,7 +27,7 @@ fn an_assumed_volume_goes_to_no_other_pod_until_it_is_unreserved() {
 }
 
 #[test]
-fn a_volume_that_is_being_made_holds_its_node() {
+fn pods_sharing_a_claim_go_to_the_node_that_it_is_provisioned_for() {
     let mut scheduler = Scheduler::new([claim("c", "dynamic", json!({}))]);
     let node = scheduler.schedule(&pod("first", &["c"]));
     for name in ["second", "third", "fourth"] {
@@ -90,7 +90,7 @@ fn a_change_wakes_the_pods_that_it_may_help() {
 }
 
 #[test]
-fn pods_wait_for_their_claims_until_they_have_a_node() {
+fn pods_are_tracked_as_waiters_of_their_claims_until_they_are_scheduled() {
     let mut waiters = Waiters::default();
     let change = |node: &str| {
         let pod = pod("p", &["c"]).pod.as_ref().clone();

@@ -1,9 +1,9 @@
-//! What only one pod may use, and how many volumes a node takes.
+//! Tests of volumes that only one pod may use, and of the volume limits of nodes.
 
 use super::*;
 
 #[test]
-fn one_pod_alone_uses_a_claim_that_is_for_one_pod() {
+fn read_write_once_pod_claim_is_used_by_only_one_pod() {
     let alone = json!({"spec": {"accessModes": ["ReadWriteOncePod"]}});
     let mut one = bound("c", "v");
     json_patch::merge(&mut one, &alone);
@@ -20,7 +20,7 @@ fn one_pod_alone_uses_a_claim_that_is_for_one_pod() {
 }
 
 #[test]
-fn a_disk_of_old_is_for_one_pod_of_a_node_unless_all_only_read() {
+fn legacy_disk_is_shared_on_a_node_only_if_all_pods_mount_it_read_only() {
     let check = |one: Value, other: Value, shares: bool| {
         let mut scheduler = Scheduler::new([]);
         scheduler.0.cluster.remove_node("b");

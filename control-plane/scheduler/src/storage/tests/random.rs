@@ -15,7 +15,7 @@ struct World {
     volumes: BTreeMap<String, PersistentVolume>,
     unseen_claims: VecDeque<PersistentVolumeClaim>,
     unseen_volumes: VecDeque<PersistentVolume>,
-    /// Pods with a node whose claims are not written yet.
+    /// The pods that have a node, but whose volume bindings are not written yet.
     chosen: Vec<(Arc<PodInfo>, String)>,
     /// Pods that wait until the scheduler sees their claims bound.
     written: Vec<(Arc<PodInfo>, String)>,
@@ -99,7 +99,7 @@ impl World {
         }
     }
 
-    /// What the scheduler, a provisioner and the binder do for a pod's claims.
+    /// Simulates what the scheduler, a provisioner and the binder write for a pod's claims.
     fn write(&mut self, pod: &Arc<PodInfo>, node: &str) {
         for (assumed, existing) in self.scheduler.0.cluster.storage.reserved.of(&pod.key) {
             let mut claim = self.claims[&assumed.name].clone();
@@ -150,7 +150,7 @@ impl World {
         self.finish();
     }
 
-    /// Pods whose claims are seen bound are bound as well.
+    /// Binds the pods whose claims the scheduler has seen bound.
     fn finish(&mut self) {
         if !self.unseen_claims.is_empty() || !self.unseen_volumes.is_empty() {
             return;

@@ -1,4 +1,4 @@
-//! How fast pods with claims are placed in a large cluster. Not a test: it prints, and is run by hand with optimisation.
+//! A benchmark of scheduling pods with claims in a large cluster. It only prints timings, and is run by hand with optimisation.
 
 use std::time::Instant as Clock;
 
@@ -7,7 +7,7 @@ use super::*;
 const NODES: usize = 5_000;
 const PODS: usize = 5_000;
 
-/// What each node has besides: objects for the scheduler.
+/// A function that returns the additional objects to create for a node, given its name.
 type PerNode = fn(&str) -> Vec<Value>;
 
 fn capacity(node: &str) -> Vec<Value> {

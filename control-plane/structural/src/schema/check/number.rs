@@ -7,7 +7,7 @@ use crate::go::float_text;
 use crate::schema::compiled::{Check, Types};
 use crate::schema::format::Format;
 
-/// The largest integer that every JSON parser keeps.
+/// The largest integer that every JSON parser represents exactly.
 const MAX_SAFE: f64 = 9_007_199_254_740_991.0;
 
 /// Whether a float stands for an integer, except for rounding.
@@ -42,7 +42,7 @@ impl Checker<'_, '_, '_> {
         }
     }
 
-    /// Whether a number can be held by the type and format without loss; complains if not.
+    /// Returns whether a number fits the schema's type and format without loss, and records a failure if not.
     fn in_range(&mut self, number: &Number, what: &str) -> bool {
         let (types, format) = self.type_and_format();
         let float = number.as_f64().unwrap_or_default();
@@ -142,7 +142,7 @@ impl Checker<'_, '_, '_> {
     }
 }
 
-/// Compares with a limit, as integers where the value is one; also the limit's text.
+/// Compares a number with a limit, as integers if the number is an integer. Also returns the limit formatted for messages.
 fn compare(number: &Number, limit: f64, native: bool) -> (std::cmp::Ordering, String) {
     match number.as_i64().filter(|_| native) {
         Some(number) => (number.cmp(&(limit as i64)), (limit as i64).to_string()),

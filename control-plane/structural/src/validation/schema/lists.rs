@@ -66,7 +66,7 @@ fn must_be(
     }
 }
 
-/// The items of a set are compared whole, so they must merge as a whole.
+/// Checks that the items of a set are atomic, because they are compared as a whole.
 pub(crate) fn check_set_items(schema: Props<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let Some(items) = schema
         .schema("items")
@@ -158,7 +158,7 @@ fn validate_keys(schema: Props<'_>, path: &FieldPath<'_>, errors: &mut FieldErro
     }
 }
 
-/// Every item must have its keys, and none may be null.
+/// Checks that the key fields of a list of type `map` are present in every item and are not nullable.
 pub(crate) fn check_key_fields(schema: Props<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (Some(list_type @ ("set" | "map")), Some(items)) =
         (schema.list_type(), schema.schema("items"))

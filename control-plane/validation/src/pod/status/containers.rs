@@ -1,4 +1,5 @@
-//! What a pod's status says of containers: those that have ended for good stay so, and their users exist.
+//! Validation of the container statuses in a pod's status: containers that have terminated for good stay terminated, and their users are
+//! valid.
 
 use std::collections::HashMap;
 
@@ -47,7 +48,7 @@ pub(super) fn stay_ended(pod: &Value, old: &Value, path: &FieldPath<'_>, errors:
     }
 }
 
-/// The first element of each name.
+/// Indexes a list by `name`, keeping the first element of each name.
 fn by_name(list: &[Value]) -> HashMap<&str, &Value> {
     let named = list.iter().rev();
     named
@@ -81,7 +82,7 @@ fn may_restart(container: &Value, pod: &Value, code: i64) -> bool {
     }
 }
 
-/// As whom containers run, by number.
+/// Validates the numeric user and group IDs that the container statuses report.
 pub(super) fn users(pod: &Value, status: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let is_windows = pod.text(&["spec", "os", "name"]) == "windows";
     for (field, _) in LISTS {
@@ -117,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn containers_end_once_unless_they_are_started_again() {
+    fn terminated_container_stays_terminated_unless_it_may_restart() {
         let rule = |action: &str| json!([{"action": action, "exitCodes": {"operator": "In", "values": [3]}}]);
         for (container, policy, code, is_rejected) in [
             (json!({}), "Always", 0, false),

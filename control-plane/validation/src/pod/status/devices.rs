@@ -1,4 +1,4 @@
-//! What a pod's status says of devices: by which claims the pod got them, and whether they are well.
+//! Validation of the devices in a pod's status: the claims through which the pod got them, and their health.
 
 use std::collections::{HashMap, HashSet};
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::checks::{Errors, supported};
 use crate::names;
 
-/// Longest message about the health of a device.
+/// The maximum length of a message about a device's health.
 const MESSAGE_BYTES: usize = 1024;
 const HEALTH: [&str; 3] = ["Healthy", "Unhealthy", "Unknown"];
 
@@ -37,7 +37,7 @@ pub(super) fn claims(pod: &Value, status: &Value, path: &FieldPath<'_>, errors: 
     }
 }
 
-/// The claim that was made for resources that containers ask for by their old names.
+/// Validates the status of the claim that was generated for the containers' extended resource requests.
 fn extended_resources(pod: &Value, claim: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let lists = ["initContainers", "containers"];
     let containers = lists.iter().flat_map(|list| pod.list(&["spec", list]));
@@ -86,7 +86,7 @@ fn extended_resources(pod: &Value, claim: &Value, path: &FieldPath<'_>, errors: 
     }
 }
 
-/// The health of what containers were given. Containers for debugging are given nothing.
+/// Validates the reported health of the resources allocated to containers. Ephemeral containers have none.
 pub(super) fn health(pod: &Value, status: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     const FIELD: &str = "allocatedResourcesStatus";
     for (list, containers) in [
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_reported_was_asked_for() {
+    fn pod_status_may_report_only_requested_claims_and_resources() {
         let pod = json!({"spec": {"resourceClaims": [{"name": "gpu"}], "containers": [{"name": "c", "resources": {
             "requests": {"a.b/c": "1"}, "claims": [{"name": "gpu", "request": "one"}]}}]}});
         let health = |name: &str| {

@@ -23,7 +23,7 @@ fn condition() -> impl Strategy<Value = Condition> {
     prop::sample::select(&[Well, Well, Frozen, CutOff, NotEligible][..])
 }
 
-/// Nodes on a link that delivers within a tick.
+/// Simulated nodes on a link that delivers packets within one tick.
 struct Simulation {
     now: Instant,
     nodes: Vec<Election>,
@@ -61,7 +61,7 @@ impl Simulation {
         }
     }
 
-    /// For each address the nodes that a client hears.
+    /// Returns, for each address, the nodes that hold it and that a client can reach.
     fn holders(&self, conditions: &[Condition]) -> Vec<Vec<u64>> {
         let of = |address: &IpAddr| {
             let nodes = self.nodes.iter().zip(conditions);
@@ -143,7 +143,7 @@ fn only_a_holder_that_stays_worse_than_another_node_loses_its_address() {
     }
 }
 
-/// A node that is the only candidate for one address.
+/// Returns the election of a node that is the only candidate for one address.
 fn alone(had_holder: bool) -> (Election, IpAddr, Instant) {
     let (now, address) = (Instant::now(), IpAddr::from([192, 0, 2, 1]));
     let mut node = Election::new(7, now);
@@ -151,7 +151,7 @@ fn alone(had_holder: bool) -> (Election, IpAddr, Instant) {
     (node, address, now)
 }
 
-/// For a minute, answers those probes that are not lost after a delay. Says whether the node ever took the address.
+/// Simulates a minute in which each probe that is not lost gets a reply after `delay`. Returns whether the node ever took the address.
 fn is_taken(
     had_holder: bool,
     delay: Duration,

@@ -9,10 +9,10 @@ use hickory_proto::serialize::txt::{ParseError, Parser};
 use super::{ConfigError, Context, Directive, fallthrough, within};
 use crate::dns::outcome::{Answer, Outcome};
 
-/// Of records that have none, in a file without `$TTL`.
+/// The TTL in seconds of records that specify none, in a zone file without `$TTL`.
 const DEFAULT_TTL: u32 = 3600;
 
-/// Why a text holds no records.
+/// An error from parsing the records of a zone file.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RecordError {
     #[error("$INCLUDE is not supported")]
@@ -41,13 +41,13 @@ pub(super) struct ZoneFile {
     pub(super) origin: Name,
     soa: Record,
     records: BTreeMap<Name, Vec<Record>>,
-    /// The names that have records, and all between them and the origin.
+    /// The names that have records, and all intermediate names between them and the origin.
     names: BTreeSet<Name>,
     fallthrough: Vec<Name>,
 }
 
 impl ZoneFile {
-    /// One for each zone of the directive.
+    /// Parses a `file` directive into one `ZoneFile` for each of its zones.
     pub(super) fn read(
         directive: &Directive,
         context: &mut Context<'_>,

@@ -13,7 +13,7 @@ use crate::dns::resolv_conf::nameservers;
 #[derive(Debug)]
 enum Target {
     Host,
-    /// The cluster DNS itself: the main block goes on.
+    /// The cluster DNS itself: the lookup continues in the main block.
     Main,
     Resolvers(Arc<Forwarder>),
 }
@@ -92,7 +92,7 @@ impl Forward {
         within(&self.from, name) && !within(&self.except, name)
     }
 
-    /// Nothing if the main block goes on.
+    /// Returns the outcome that forwards the query, or `None` if the lookup continues in the main block.
     pub(super) fn outcome(&self) -> Option<Outcome> {
         match &self.target {
             Target::Host => Some(Outcome::Forward(None)),

@@ -10,7 +10,7 @@ use hickory_proto::rr::{Name, RData, Record, RecordType};
 use super::{ConfigError, Context, Directive, fallthrough, name, within};
 use crate::dns::outcome::Outcome;
 
-/// CoreDNS's default of an hour, as the `cache 30` of its usual configuration cuts it.
+/// The default TTL of `hosts` records, in seconds: CoreDNS's default of an hour, capped by the `cache 30` of its usual configuration.
 const DEFAULT_TTL: u32 = 30;
 
 #[derive(Debug, Default)]

@@ -7,7 +7,7 @@ use crate::dns::outcome::Outcome;
 
 #[derive(Debug, Default)]
 pub(super) struct Kubernetes {
-    /// Its zones, without the root and the reverse ones.
+    /// The zones of the `kubernetes` directive, without the root zone and the reverse zones.
     domains: Vec<Name>,
 }
 
@@ -34,7 +34,8 @@ impl Kubernetes {
         Ok(Kubernetes { domains })
     }
 
-    /// `domain` is the cluster's own. The targets of SRV records stay in it.
+    /// Looks a name up as a cluster name, under the cluster's own `domain` or one of the additional domains. The targets of SRV records
+    /// stay in `domain`.
     pub(super) fn answer(
         &self,
         name: &Name,

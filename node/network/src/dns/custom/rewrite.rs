@@ -21,7 +21,7 @@ enum Pattern {
 pub(super) struct Rewrite {
     from: Pattern,
     to: String,
-    /// Whether later rules are skipped after it has matched.
+    /// Whether later rules are skipped after this rule has matched.
     pub(super) is_last: bool,
 }
 
@@ -72,7 +72,7 @@ impl Rewrite {
         Ok(Rewrite { from, to, is_last })
     }
 
-    /// Nothing if it does not match, or if what comes out is no name.
+    /// Returns the rewritten name, or `None` if the rule does not match or the result is not a valid name.
     pub(super) fn apply(&self, asked: &Name) -> Option<Name> {
         let (asked, to) = (text(asked), &self.to);
         let rewritten = match &self.from {

@@ -26,7 +26,7 @@ impl Directive {
     }
 }
 
-/// Why a text is no Corefile.
+/// A syntax error in a Corefile.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum SyntaxError {
     #[error("a quotation mark is not closed")]

@@ -20,7 +20,7 @@ enum Part {
     Match(usize),
 }
 
-/// What a record is filled in with.
+/// The values that are substituted into a template's record.
 struct Fields<'a> {
     name: &'a str,
     zone: &'a Name,

@@ -23,7 +23,7 @@ fn read(keys: &[(&str, &str)]) -> (Custom, Vec<Problem>) {
     Custom::read(&files.collect(), &[[10, 43, 0, 10].into()])
 }
 
-/// Every name of the cluster has the address 10.43.0.5.
+/// Looks a name up and returns the outcome as text. Every name in the cluster's domain has the address 10.43.0.5.
 fn find(custom: &Custom, asked: &str, kind: RecordType) -> String {
     let domain = name("cluster.local").expect("a name");
     let cluster = |name: &Name| {
@@ -53,7 +53,7 @@ fn find(custom: &Custom, asked: &str, kind: RecordType) -> String {
     }
 }
 
-/// Each row is a name, a type and what is found.
+/// Checks lookups against a ConfigMap with these `keys`. Each row has a name, a record type and the expected result.
 #[track_caller]
 fn check(keys: &[(&str, &str)], rows: &[&str]) {
     let (custom, problems) = read(keys);
@@ -100,7 +100,7 @@ fn a_zone_file_is_served() {
 }
 
 #[test]
-fn the_longest_zone_wins_and_none_hides_the_cluster() {
+fn longest_zone_wins_and_no_zone_hides_the_cluster_domain() {
     let servers = "local, 10.1.2.0/23 { forward . 192.0.2.53 [2001:db8::53]:5353 }
         a.local { forward . /etc/resolv.conf { except no.a.local } }
         old { rewrite name suffix .old .svc.cluster.local
@@ -118,7 +118,7 @@ fn the_longest_zone_wins_and_none_hides_the_cluster() {
 }
 
 #[test]
-fn hosts_answer_both_ways() {
+fn hosts_directive_answers_forward_and_reverse_queries() {
     let keys = [
         ("a.override", "hosts {\n 192.0.2.7 nas nas.home # ours\n}"),
         ("b.server", "lan { hosts /etc/coredns/custom/lan.hosts }"),
@@ -165,7 +165,7 @@ fn rewrites_and_templates_apply() {
 }
 
 #[test]
-fn problems_are_named_and_the_rest_takes_effect() {
+fn invalid_directives_are_reported_and_the_rest_takes_effect() {
     let servers = "good {\n log\n hosts {\n 192.0.2.1 a.good\n 192.0.2.300 b.good\n }\n}
         tls.example { forward . tls://192.0.2.9 }
         .:53 other:5353 good { file none.db }
@@ -250,13 +250,13 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 1000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_printed_is_read_back(directives in directives()) {
+    fn printed_directives_parse_back_unchanged(directives in directives()) {
         let text = print(&directives);
         prop_assert_eq!(syntax::parse(&text).map(|read| print(&read)), Ok(text));
     }
 
     #[test]
-    fn no_key_harms_an_earlier_one(text in soup(COREFILE_WORDS), zone in soup(ZONE_WORDS)) {
+    fn arbitrary_config_map_key_does_not_break_an_earlier_key(text in soup(COREFILE_WORDS), zone in soup(ZONE_WORDS)) {
         let (custom, _) = read(&[
             ("a.server", "good { hosts { 192.0.2.1 good } }"),
             ("b.server", &text),

@@ -126,7 +126,7 @@ fn services() {
 }
 
 #[test]
-fn headless_services() {
+fn headless_service_names_resolve_to_their_endpoints() {
     check(
         "db.ns.svc.cluster.local.",
         RecordType::A,
@@ -184,7 +184,7 @@ fn headless_services() {
 }
 
 #[test]
-fn single_endpoints() {
+fn single_endpoints_have_their_own_dns_records() {
     check(
         "6.0.42.10.in-addr.arpa.",
         RecordType::PTR,
@@ -208,7 +208,7 @@ fn single_endpoints() {
 }
 
 #[test]
-fn other_names() {
+fn pod_version_apex_and_unknown_names_get_the_expected_answers() {
     check(
         "10-42-0-7.ns.pod.cluster.local.",
         RecordType::A,

@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Default)]
 struct Upstream {
     silent: AtomicBool,
-    /// Queries for addresses.
+    /// The number of address queries that this resolver has received.
     asked: AtomicUsize,
 }
 
@@ -131,7 +131,7 @@ impl Client {
 }
 
 #[tokio::test]
-async fn a_silent_resolver_is_left_out_until_it_is_back() {
+async fn unresponsive_resolver_is_skipped_until_it_recovers() {
     let ((first, a), (_second, b)) = (Upstream::start().await, Upstream::start().await);
     let directives = format!("forward . {a} {b} {{ policy sequential }}");
     let client = start(Ipv4Addr::LOCALHOST.into(), &[], &directives);
@@ -159,7 +159,7 @@ async fn a_silent_resolver_is_left_out_until_it_is_back() {
 }
 
 #[tokio::test]
-async fn chains_and_large_answers_pass_through_resolvers() {
+async fn alias_chains_and_large_responses_pass_through_upstream_resolvers() {
     let (_upstream, address) = Upstream::start().await;
     let alias = |to: &str| json!({"type": "ExternalName", "externalName": to});
     let services = [
@@ -198,7 +198,7 @@ async fn chains_and_large_answers_pass_through_resolvers() {
 }
 
 #[tokio::test]
-async fn ipv6_is_served_and_named() {
+async fn dns_is_served_over_ipv6_and_has_ipv6_records() {
     if std::net::UdpSocket::bind("[::1]:0").is_err() {
         return testbed_core::skip::because("the machine has no IPv6 on loopback".to_owned());
     }
@@ -221,7 +221,7 @@ async fn ipv6_is_served_and_named() {
 }
 
 #[tokio::test]
-async fn nodes_have_names() {
+async fn node_names_resolve_forward_and_in_reverse() {
     let client = start(
         Ipv4Addr::LOCALHOST.into(),
         &[],
@@ -244,7 +244,7 @@ async fn nodes_have_names() {
 }
 
 #[tokio::test]
-async fn forwarded_addresses_take_turns() {
+async fn addresses_in_forwarded_responses_are_rotated() {
     let (_upstream, address) = Upstream::start().await;
     let services = [(
         "alias",

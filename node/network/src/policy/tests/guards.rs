@@ -1,4 +1,5 @@
-//! A pod sends only as itself, and only through the routing layer. Each way around is first seen to work without policies.
+//! Tests that a pod can send only from its own addresses, and only through the routing layer. Each bypass is first shown to work without
+//! policies.
 
 use std::net::{Ipv6Addr, SocketAddrV6, UdpSocket};
 
@@ -54,7 +55,7 @@ fn link_local(host: &Host) -> String {
 }
 
 #[test]
-fn frames_do_not_get_around_policies() {
+fn bridged_frames_do_not_bypass_policies() {
     if !can_run() {
         return;
     }
@@ -111,7 +112,7 @@ fn frames_do_not_get_around_policies() {
 }
 
 #[test]
-fn a_pod_has_only_its_own_addresses_for_its_neighbors() {
+fn neighbor_discovery_resolves_only_the_assigned_addresses_of_a_pod() {
     if !can_run() {
         return;
     }

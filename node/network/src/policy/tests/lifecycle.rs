@@ -13,7 +13,7 @@ fn tables(node: &Node) -> usize {
 }
 
 #[test]
-fn a_pod_is_protected_when_it_is_admitted_and_inherits_nothing() {
+fn pod_is_protected_once_admitted_and_inherits_nothing_from_a_former_pod() {
     if !can_run() {
         return;
     }

@@ -1,4 +1,5 @@
-//! Whatever two parts of a namespace's policies are multiplied, the rules stay small, and other namespaces keep theirs.
+//! Tests that the rules stay small when any two dimensions of a namespace's policies grow together, and that other namespaces keep their
+//! rules.
 
 use super::*;
 use crate::policy::cluster::Cluster;
@@ -9,12 +10,12 @@ fn many(count: usize, one: impl Fn(usize) -> Value) -> Vec<Value> {
     (0..count).map(one).collect()
 }
 
-/// Matches every pod but one.
+/// Returns a selector that matches every pod but one.
 fn all_but(n: usize) -> Value {
     json!({"matchExpressions": [{"key": "n", "operator": "NotIn", "values": [n.to_string()]}]})
 }
 
-/// What is multiplied, the specs of the policies, and whether they close a namespace of 500 pods.
+/// Returns the test cases: the dimensions that are multiplied, the specs of the policies, and whether they cut off a namespace of 500 pods.
 fn products() -> [(&'static str, Vec<Value>, bool); 5] {
     let selector = |n| json!({"podSelector": all_but(n)});
     let block = |n: usize| json!(format!("10.{}.{}.1/32", n / 250, n % 250));
@@ -53,7 +54,7 @@ fn products() -> [(&'static str, Vec<Value>, bool); 5] {
 }
 
 #[test]
-fn products_are_avoided_or_close_only_their_namespace() {
+fn large_policies_stay_within_limits_or_cut_off_only_their_namespace() {
     let config = PolicyConfig {
         node_name: "node-0".to_owned(),
         families: vec![IpFamily::V4],

@@ -10,7 +10,7 @@ const CASES: u64 = 24;
 pub(super) const NAMESPACES: [&str; 2] = ["a", "b"];
 const PODS: usize = 6;
 const OUTSIDER: [&str; 2] = ["192.0.2.9", "2001:db8::9"];
-/// Blocks, each with what may be excepted from it.
+/// IP blocks for random policies, each with the CIDRs that may be its exceptions.
 const BLOCKS: [(&str, [&str; 2]); 6] = [
     ("0.0.0.0/0", ["10.42.0.0/24", "192.0.2.8/30"]),
     ("10.42.0.0/16", ["10.42.1.0/24", "10.42.1.3/32"]),
@@ -20,7 +20,7 @@ const BLOCKS: [(&str, [&str; 2]); 6] = [
     ("2001:db8::/64", ["2001:db8::8/128", "2001:db8::a/127"]),
 ];
 
-/// SplitMix64.
+/// A SplitMix64 random number generator.
 pub(super) struct Random(pub(super) u64);
 
 impl Random {
@@ -204,7 +204,7 @@ impl World {
             })
     }
 
-    /// Changes some of everything, or all of it at first; gives the updates.
+    /// Randomly changes some objects of every kind, or all of them on the first call, and returns the updates.
     fn change(&mut self, random: &mut Random) -> Vec<Update> {
         let mut updates = Vec::new();
         self.policies.retain(|policy| {
@@ -228,7 +228,8 @@ impl World {
         updates
     }
 
-    /// From a pod, or from the outsider: to every pod, directly or by its Service, to the outsider, and to the pod's own node.
+    /// Returns the probes from a pod, or from the outsider: to every pod, directly or through its Service, to the outsider, and to the
+    /// pod's own node.
     fn probes(&self, source: Option<usize>, by_service: bool) -> Vec<Probe> {
         let mut probes = Vec::new();
         for (family, outsider) in OUTSIDER.iter().enumerate() {
@@ -302,7 +303,7 @@ fn connect(nodes: &[Node; 2], outsider: &Host) {
 }
 
 #[test]
-fn packets_do_what_the_api_documents() {
+fn connections_under_random_policies_match_the_api_documentation() {
     if !can_run() {
         return;
     }

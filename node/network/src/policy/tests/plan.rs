@@ -1,4 +1,4 @@
-//! A plan that followed random changes equals one that is made from their result, and so do tables that were given its edits.
+//! Tests that a plan that is updated with random changes equals a plan built from scratch, and that tables with its edits applied do too.
 
 use network_policy::{Key, Pod};
 
@@ -10,7 +10,7 @@ use crate::policy::owners::local_pods;
 use crate::policy::plan::Plan;
 use crate::policy::sandboxes::Sandbox;
 
-/// Pods move between nodes, take each other's addresses, and are replaced under their names.
+/// Returns a random pod. Over several calls, pods move between nodes, take each other's addresses, and are replaced under their names.
 fn some_pod(random: &mut Random) -> Pod {
     let index = random.below(6);
     let mut pod = Pod::from(&from_value::<core::Pod>(random.pod(index)).expect("a pod"));
@@ -33,7 +33,7 @@ fn some_update(random: &mut Random) -> Update {
     }
 }
 
-/// As the kernel would, which refuses to delete what it lacks.
+/// Applies an edit to a table as the kernel would, which refuses to delete what does not exist.
 fn apply(table: &mut Ruleset, edit: &Edit) {
     for name in edit.before.chains.keys() {
         table.chains.remove(name).expect("a known chain");
@@ -55,7 +55,7 @@ fn apply(table: &mut Ruleset, edit: &Edit) {
 }
 
 #[test]
-fn edits_lead_to_the_tables_of_a_new_plan() {
+fn incremental_edits_give_the_same_tables_as_a_new_plan() {
     let config = PolicyConfig {
         node_name: "node-0".to_owned(),
         families: vec![IpFamily::V4, IpFamily::V6],

@@ -1,4 +1,5 @@
-//! What 1,000 policies and 5,000 pods cost a packet, and how long a change takes to reach the kernel. See `docs/development/benchmarks.md`.
+//! Measures the per-packet cost of 1,000 policies and 5,000 pods, and how long a change takes to reach the kernel. See
+//! `docs/development/benchmarks.md`.
 
 use std::net::UdpSocket;
 
@@ -8,7 +9,7 @@ const NAMESPACES: usize = 100;
 const PODS: usize = 5000;
 const POLICIES: usize = 1000;
 
-/// One pod of each namespace is on node 0. Ten pods of a namespace share a label.
+/// Returns the benchmark's pod number `index`. One pod of each namespace is on node 0, and ten pods of a namespace share a label.
 fn nth_pod(index: usize, app: usize) -> Value {
     let (node, namespace) = (index / NAMESPACES, index % NAMESPACES);
     let labels = json!({"app": format!("app-{app}"), "node": node.to_string()});
@@ -21,7 +22,7 @@ fn nth_pod(index: usize, app: usize) -> Value {
     )
 }
 
-/// Each selects a pod of node 0 in both directions, and has selectors of its own.
+/// Returns the benchmark's policy number `index`. Each policy selects a pod of node 0 in both directions, and has selectors of its own.
 fn nth_policy(index: usize, port: usize) -> Value {
     let (namespace, app) = (index % NAMESPACES, index / NAMESPACES);
     let neighbor = json!({"matchLabels": {"name": format!("ns-{}", namespace ^ 1)}});
@@ -38,7 +39,8 @@ fn nth_policy(index: usize, port: usize) -> Value {
     )
 }
 
-/// Of one byte between two pods, in one thread: the least that a packet can cost. The best of many batches.
+/// Returns the time to send one byte between two pods in one thread, which is the minimum cost of a packet. The result is the best of many
+/// batches.
 fn packet_time(sockets: &[UdpSocket; 2]) -> Duration {
     let batch = |_| {
         let begun = Instant::now();
@@ -51,7 +53,7 @@ fn packet_time(sockets: &[UdpSocket; 2]) -> Duration {
     (0..100).map(batch).min().expect("batches")
 }
 
-/// Of this process and of the `nft` that it ran. Unlike the clock, it holds on a busy machine.
+/// Returns the CPU time of this process and of the `nft` processes that it ran. Unlike wall-clock time, it is reliable on a busy machine.
 fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").expect("procfs");
     let ticks = stat.rsplit(')').next().expect("fields").split_whitespace();
@@ -77,7 +79,7 @@ fn time_changes(agent: &Agent, what: &str, change: impl Fn(usize) -> Value) {
 
 #[test]
 #[ignore = "prints timings"]
-fn with_a_thousand_policies() {
+fn measure_packet_cost_and_change_latency_with_a_thousand_policies() {
     assert!(can_run());
     let node = Node::new(0, false);
     let mut objects: Vec<Value> = (0..PODS).map(|i| nth_pod(i, i / NAMESPACES % 5)).collect();

@@ -92,9 +92,9 @@ fn ready_endpoints_come_before_terminating_ones() {
     );
 }
 
-/// As the masters that share an address: `default/kubernetes` has a slice for each port.
+/// Masters that share an address need this: `default/kubernetes` then has a slice for each port.
 #[test]
-fn slices_may_have_ports_of_their_own() {
+fn endpoint_slices_of_one_service_may_have_different_ports() {
     let mut state = state(
         json!({"clusterIP": "10.43.0.1", "ports": [{"port": 443}]}),
         &[("10.0.0.1", "a", true, true, false)],
@@ -112,7 +112,7 @@ fn slices_may_have_ports_of_their_own() {
     assert_eq!(found, ["10.0.0.1:8080", "10.0.0.1:8081", "10.0.0.2:8081"]);
 }
 
-/// Endpoints as (last byte, node, ready, whose nodes, whose zones).
+/// An endpoint with topology hints: (last address byte, node, ready, hinted nodes, hinted zones).
 type Hinted<'a> = (u8, &'a str, bool, &'a [&'a str], &'a [&'a str]);
 
 fn hinted(given: &[Hinted<'_>], cluster: &[u8], local: &[u8]) {
@@ -147,7 +147,7 @@ fn hinted(given: &[Hinted<'_>], cluster: &[u8], local: &[u8]) {
 }
 
 #[test]
-fn traffic_stays_near_where_every_endpoint_says_whom_it_is_for() {
+fn topology_hints_apply_only_if_every_endpoint_has_them() {
     let (north, south) = (&["north"][..], &["south"][..]);
     hinted(
         &[(1, "a", true, &[], north), (2, "b", true, &[], south)],

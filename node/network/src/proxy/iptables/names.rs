@@ -1,4 +1,4 @@
-//! How chains are called: as kube-proxy calls them, by a hash, since the kernel takes 28 characters and no more.
+//! The names of iptables chains. As in kube-proxy they contain a hash, since the kernel allows at most 28 characters.
 
 use std::net::SocketAddr;
 
@@ -12,7 +12,7 @@ const BASE32: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 
 /// The names of a service port's chains.
 pub(super) struct Names {
-    /// `NAMESPACE/NAME:PORT`, for people.
+    /// The human-readable name of the service port: `NAMESPACE/NAME:PORT`.
     pub(super) readable: String,
     protocol: &'static str,
 }
@@ -27,7 +27,8 @@ impl Names {
         }
     }
 
-    /// `SVC` is for all endpoints, `SVL` for local ones, `EXT` for traffic from outside, `FW` for that of a load balancer.
+    /// Returns the name of the service port's chain of a `kind`: `SVC` for all endpoints, `SVL` for local ones, `EXT` for external traffic,
+    /// `FW` for load balancer traffic.
     pub(super) fn chain(&self, kind: &str) -> String {
         format!(
             "KUBE-{kind}-{}",
@@ -48,7 +49,7 @@ pub(super) fn host_port(port: &HostPort) -> String {
     format!("KUBE-HP-{}", hash(&format!("{port:?}")))
 }
 
-/// 16 characters for 10 bytes of a hash.
+/// Returns 10 bytes of a hash of `text`, encoded as 16 characters.
 fn hash(text: &str) -> String {
     let digest = Sha256::digest(text);
     let bits = digest.iter().take(10);
@@ -61,9 +62,9 @@ fn hash(text: &str) -> String {
 mod tests {
     use super::hash;
 
-    /// Chains of a real kube-proxy, as its own tests have them.
+    /// The expected chain names are those of a real kube-proxy, as in its own tests.
     #[test]
-    fn names_are_those_of_kube_proxy() {
+    fn chain_names_match_those_of_kube_proxy() {
         assert_eq!(hash("ns1/svc1:p80tcp"), "XPGD46QRK7WJZT7O");
         assert_eq!(hash("ns1/svc1:p80tcp10.180.0.1:80"), "SXIVWICOYRO3J4NJ");
     }

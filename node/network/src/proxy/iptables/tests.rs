@@ -14,7 +14,8 @@ fn config() -> ProxyConfig {
     }
 }
 
-/// What a Service with the endpoints 10.42.0.2 on this node and 10.42.1.2 on another makes of the rules of an empty cluster.
+/// Compares the rules that a Service adds to those of an empty cluster with `expect`. Its endpoints are 10.42.0.2 on this node and
+/// 10.42.1.2 on another.
 fn check(
     spec: serde_json::Value,
     endpoints: &[(&str, &str)],
@@ -46,7 +47,7 @@ fn check(
 }
 
 #[test]
-fn cluster_ip_with_affinity() {
+fn cluster_ip_with_affinity_renders_the_expected_chains() {
     check(
         json!({"clusterIP": "10.43.0.5", "sessionAffinity": "ClientIP", "ports": [{"name": "p80", "port": 80}]}),
         &[("10.42.0.2", "a"), ("10.42.1.2", "b")],
@@ -113,7 +114,7 @@ fn load_balancer_with_local_policy_and_source_ranges() {
 }
 
 #[test]
-fn nobody_is_there_but_a_host_port() {
+fn service_without_endpoints_and_a_host_port_render_the_expected_chains() {
     let host_port = HostPort {
         host_ip: None,
         host_port: 5140,

@@ -1,6 +1,7 @@
-//! Chains of iptables as data, and the text for `iptables-restore` that leads from some chains to others.
+//! Chains of iptables as data, and the `iptables-restore` input that changes one set of chains into another.
 //!
-//! Only chains that differ are written. Each table changes at once: no packet finds a half of it. It must not know what the rules mean.
+//! Only chains that differ are written. Each table changes atomically, so no packet sees half of a change. This module must not know what
+//! the rules mean.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ pub(in crate::proxy) struct Tables {
     pub(in crate::proxy) filter: Chains,
 }
 
-/// Chains that are there as long as the proxy is, in both tables or in one.
+/// The chains that exist as long as the proxy does, each with its table. Some exist in both tables.
 const BASE_CHAINS: [(&str, &str); 6] = [
     ("nat", "KUBE-SERVICES"),
     ("nat", "KUBE-NODEPORTS"),
@@ -23,7 +24,7 @@ const BASE_CHAINS: [(&str, &str); 6] = [
     ("filter", "KUBE-SERVICES"),
     ("filter", "KUBE-REJECT"),
 ];
-/// Those that come and go with Services begin so.
+/// The name prefixes of the chains that are created and removed with Services.
 const SERVICE_CHAIN_PREFIXES: [&str; 6] = [
     "KUBE-SVC-",
     "KUBE-SVL-",
@@ -34,7 +35,8 @@ const SERVICE_CHAIN_PREFIXES: [&str; 6] = [
 ];
 
 impl Tables {
-    /// What `iptables-save` shows of a former run: chains with rules that are not known, and so are rewritten or removed.
+    /// Parses the proxy's chains of a previous run from the output of `iptables-save`. Their rules count as unknown, so the chains are
+    /// rewritten or removed.
     pub(in crate::proxy) fn left_behind(saved: &str) -> Tables {
         let mut tables = Tables::default();
         let mut table = "";
@@ -62,7 +64,7 @@ impl Tables {
         tables
     }
 
-    /// What `iptables-restore --noflush` needs to lead from `old` to this; nothing when they are equal.
+    /// Returns the input for `iptables-restore --noflush` that changes `old` into these tables; it is empty if they are equal.
     pub(in crate::proxy) fn since(&self, old: &Tables) -> String {
         // Translation first: what it no longer catches is refused by the address of Services, whatever the other table says.
         table("nat", &old.nat, &self.nat) + &table("filter", &old.filter, &self.filter)
@@ -127,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_former_run_left_is_replaced() {
+    fn chains_left_by_a_previous_run_are_replaced() {
         let saved = "# Generated\n*nat\n:PREROUTING ACCEPT [0:0]\n:KUBE-SVC-A - [0:0]\n:KUBE-SVC-B - [0:0]\n:DOCKER - [0:0]\n\
                      -A PREROUTING -j KUBE-SERVICES\nCOMMIT\n*mangle\n:KUBE-SVC-C - [0:0]\nCOMMIT\n";
         let new = tables(&[("KUBE-SVC-A", &["-j RETURN"])]);

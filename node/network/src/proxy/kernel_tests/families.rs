@@ -131,7 +131,7 @@ impl DualStack {
         self.sync(name);
     }
 
-    /// Gives the kernel the change of one Service.
+    /// Writes the change of one Service to the kernel.
     fn sync(&mut self, name: &str) {
         let scope: BTreeSet<Key> = [("ns".to_owned(), name.to_owned())].into();
         for (config, mut kernel) in std::mem::take(&mut self.kernels) {
@@ -176,7 +176,7 @@ fn host_ports(protocol: Protocol, pod: usize) -> Vec<HostPort> {
 }
 
 #[test]
-fn cluster_ips_node_ports_and_host_ports() {
+fn cluster_ips_node_ports_and_host_ports_work_in_both_ip_families() {
     each_mode(|node| {
         let plain = json!({"ports": [{"port": 80}]});
         node.host_ports = host_ports(Protocol::Tcp, 2);
@@ -226,7 +226,7 @@ fn cluster_ips_node_ports_and_host_ports() {
 }
 
 #[test]
-fn udp_clients_follow_endpoints() {
+fn udp_clients_follow_endpoint_changes_in_both_ip_families() {
     each_mode(|node| {
         let udp = json!({"ports": [{"port": 80, "protocol": "UDP"}]});
         let clients = BOTH.map(|family| {
@@ -244,7 +244,7 @@ fn udp_clients_follow_endpoints() {
 }
 
 #[test]
-fn addresses_of_load_balancers() {
+fn load_balancer_addresses_work_in_both_ip_families() {
     each_mode(|node| {
         let _daemon = node
             .bed
@@ -315,7 +315,7 @@ fn a_shared_address_passes_to_the_next_service() {
 }
 
 #[test]
-fn turned_off_it_keeps_host_ports_alone() {
+fn disabled_service_proxy_serves_only_host_ports() {
     each_mode(|node| {
         node.host_ports = host_ports(Protocol::Tcp, 2);
         node.serve(web(), Value::Null, &[1]);
@@ -339,7 +339,7 @@ fn turned_off_it_keeps_host_ports_alone() {
 
 /// Changes of single Services leave what a table written at once has, and none of them replaces the table.
 #[test]
-fn changes_add_up_to_the_whole_table() {
+fn incremental_service_changes_equal_a_table_written_at_once() {
     if let Some(reason) = missing(&["nft", "ip"]) {
         testbed_core::skip::because(reason);
         return;

@@ -1,4 +1,4 @@
-//! What the data path remembers outlives the agent.
+//! Tests that the state of the data path survives a restart of the agent.
 
 use super::*;
 
@@ -45,7 +45,7 @@ fn restart(testbed: &Testbed, pods: &[usize]) {
 }
 
 #[test]
-fn clients_with_affinity_stay_through_a_restart() {
+fn session_affinity_survives_a_proxy_restart() {
     each_mode(false, |testbed| {
         for client in CLIENTS {
             testbed
@@ -73,7 +73,7 @@ fn clients_with_affinity_stay_through_a_restart() {
 }
 
 #[test]
-fn a_conntrack_timeout_of_the_host_stays() {
+fn conntrack_timeout_set_by_the_host_is_kept() {
     each_mode(false, |testbed| {
         let path = "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout";
         testbed

@@ -1,4 +1,4 @@
-//! Whatever another program undoes comes back: a table of commands, verified by what `ip`, `nft` and `iptables` show.
+//! Tests that the agent restores whatever another program undoes: a table of commands, verified by what `ip`, `nft` and `iptables` show.
 
 use ::health::Health;
 use tokio::sync::watch;
@@ -10,10 +10,10 @@ use crate::proxy::{ProxyInputs, Saved};
 use crate::routes::{Nodes, Outputs, RoutesConfig};
 use crate::services::ServiceCache;
 
-/// The promise is 10 s; a busy test machine gets more.
+/// How long the test waits for a repair. The agent promises 10 s, but a busy test machine gets more.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// All that the agent sets, in an order that does not depend on when.
+/// A shell command that prints all network state that the agent sets, in an order that does not depend on when it was set.
 const SHOW: &str = "{ ip -4 -br addr; ip route; ip neigh show nud permanent; bridge fdb show dev xebec-vxlan
     ip -o link | grep -o 'xebec[^ ]*: .* mtu [0-9]*'; ip -br link | grep xebec
     ip -d -o link show master xebec0 | grep -o ' veth[0-9]\\|hairpin o[nf]*'
@@ -66,7 +66,7 @@ struct Agent {
     _stop: DropGuard,
 }
 
-/// No master responds: Services and nodes are those of the checkpoints.
+/// Starts the agent's network tasks with no master responding, so Services and nodes come from the checkpoints.
 fn start(testbed: &Testbed) -> Agent {
     let (config, mode) = (testbed.network.clone(), testbed.mode);
     let devices = json!({"result": {"interfaces": [{"name": "veth0"}, {"name": "veth1"}, {"name": "veth2"}]}});
@@ -145,7 +145,7 @@ fn sh(testbed: &Testbed, script: &str) -> String {
     testbed.node.sh(&format!("cd {dir}; {script}"))
 }
 
-/// Waits until `missed` finds nothing to complain of.
+/// Waits until `missed` returns `None`, meaning that nothing is missing any more.
 fn eventually(what: &str, mut missed: impl FnMut() -> Option<String>) {
     let begun = Instant::now();
     while let Some(complaint) = missed() {
@@ -273,9 +273,9 @@ fn without_a_master_rules_stay_and_checkpoints_restore_what_is_lost() {
     is_healthy(&agent);
 }
 
-/// A table that is replaced gets another handle, and clients with an affinity lose it.
+/// A replaced table would get another handle, and clients would lose their session affinity.
 #[test]
-fn own_changes_and_tables_of_others_restore_nothing() {
+fn own_changes_and_unrelated_tables_trigger_no_restoration() {
     let Some((testbed, agent)) = testbed(ProxyMode::Nftables) else {
         return;
     };

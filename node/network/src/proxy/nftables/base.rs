@@ -46,7 +46,7 @@ pub(super) fn sets(family: IpFamily) -> Ruleset {
     set
 }
 
-/// Where packets to Services get their endpoints.
+/// Adds the chains that translate packets for Services to their endpoints.
 fn translation(set: &mut Ruleset, config: &ProxyConfig) {
     let (ip, pods) = (config.family().nft(), config.cluster_cidr);
     // From outside to a cluster IP: the response must come back through this node.
@@ -80,7 +80,7 @@ fn translation(set: &mut Ruleset, config: &ProxyConfig) {
     }
 }
 
-/// Where some packets get another source.
+/// Adds the chains that masquerade the source address of some packets.
 fn masquerading(set: &mut Ruleset, config: &ProxyConfig) {
     let (ip, mark) = (config.family().nft(), MASQUERADE_MARK);
     set.fixed_chain(
@@ -107,7 +107,7 @@ fn masquerading(set: &mut Ruleset, config: &ProxyConfig) {
     );
 }
 
-/// Where packets to Services without endpoints end.
+/// Adds the chains that stop packets for Services without endpoints.
 fn rejection(set: &mut Ruleset, config: &ProxyConfig) {
     let ip = config.family().nft();
     // A reset says the same as port unreachable to a TCP client, but is not subject to the ICMP rate limit.
@@ -143,8 +143,9 @@ fn rejection(set: &mut Ruleset, config: &ProxyConfig) {
     }
 }
 
-/// kube-proxy's mode nftables drops a host's new connections to addresses of the service CIDR that it does not serve, such as that of
-/// the cluster DNS. What is not tracked is never new. Redirected queries need tracking; the agent's probes are not among them.
+/// Exempts queries to the cluster DNS from connection tracking. kube-proxy's nftables mode drops a host's new connections to addresses of
+/// the service CIDR that it does not serve, such as that of the cluster DNS, and an untracked packet is never new. Redirected queries need
+/// tracking; the agent's probes are not among them.
 fn untracked_dns(set: &mut Ruleset, dns: std::net::IpAddr) {
     let (ip, loopback) = (IpFamily::of(dns).nft(), IpFamily::of(dns).loopback());
     let untracked = [

@@ -1,4 +1,4 @@
-//! How chains and sets are called.
+//! The names of the proxy's nftables chains and sets.
 
 use std::net::IpAddr;
 
@@ -6,7 +6,7 @@ use sha2::{Digest, Sha256};
 
 use crate::services::{ServiceInfo, ServicePort};
 
-/// The longest chain name in bytes; a hash in it keeps names apart that are cut.
+/// The maximum length of a chain name in bytes. A hash in the name keeps truncated names distinct.
 pub(super) const MAX_NAME_BYTES: usize = 100;
 /// How many digits of a hash a name carries.
 const HASH_DIGITS: usize = 10;

@@ -1,6 +1,6 @@
-//! Who uses what in the proxy's table, so that the transactions for a change follow from the Services that changed alone.
+//! Tracks which Service uses which part of the proxy's table, so that the transactions for a change follow from the changed Services alone.
 //!
-//! Services share chains and sets, and may claim the same element, as two with one external IP do: the first by name has it. Pure.
+//! Services share chains and sets, and may claim the same element, as two with one external IP do; the first by name gets it. Pure.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::proxy::ProxyConfig;
 use crate::proxy::plan::Plan;
 use crate::services::Key;
 
-/// In the order in which claims win.
+/// The owner of a part of the proxy's table. Of several claims on one element, the earlier variant wins.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Owner {
     Base,
@@ -25,7 +25,7 @@ enum Owner {
 pub(in crate::proxy) struct Table {
     chain_users: HashMap<String, usize>,
     set_users: HashMap<String, usize>,
-    /// By set: the value that each owner has for a key.
+    /// For each set, the value that each owner claims for a key.
     claims: HashMap<String, BTreeMap<(String, Owner), String>>,
 }
 
@@ -44,7 +44,7 @@ impl Table {
         (table, all)
     }
 
-    /// The transactions that lead to `plan`. `before` is what [`Plan::merge`] gave.
+    /// Returns the transactions that bring the table to `plan`. `before` is the result of [`Plan::merge`].
     pub(in crate::proxy) fn change(
         &mut self,
         before: &Plan,
@@ -80,7 +80,7 @@ impl Table {
         steps
     }
 
-    /// What the table has of these chains, sets and elements.
+    /// Returns the table's current content for the chains, sets and elements in `touched`.
     fn part(&self, touched: &Ruleset) -> Ruleset {
         let mut part = touched.clone();
         part.chains

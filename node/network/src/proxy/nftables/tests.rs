@@ -53,7 +53,7 @@ fn check(
 }
 
 #[test]
-fn cluster_ip() {
+fn cluster_ip_renders_the_expected_ruleset() {
     check(
         json!({"clusterIP": "10.43.0.5", "ports": [{"port": 80}]}),
         &[("10.42.0.2", "a"), ("10.42.1.2", "b")],
@@ -68,7 +68,7 @@ fn cluster_ip() {
 }
 
 #[test]
-fn no_endpoints_are_rejected() {
+fn service_without_endpoints_gets_reject_rules() {
     check(
         json!({"clusterIP": "10.43.0.5", "ports": [{"port": 80, "nodePort": 30080}]}),
         &[],
@@ -125,7 +125,7 @@ fn load_balancer_with_local_policy_and_source_ranges() {
 }
 
 #[test]
-fn session_affinity() {
+fn session_affinity_renders_the_expected_ruleset() {
     check(
         json!({"clusterIP": "10.43.0.5", "sessionAffinity": "ClientIP", "ports": [{"port": 80}]}),
         &[("10.42.0.2", "a"), ("10.42.1.2", "b")],
@@ -174,7 +174,7 @@ fn host_ports() {
 }
 
 #[test]
-fn long_names_stay_apart() {
+fn long_service_names_get_distinct_chain_names() {
     let long = "n".repeat(63);
     let service = |name: &str| ServiceInfo {
         namespace: long.clone(),

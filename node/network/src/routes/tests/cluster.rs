@@ -13,9 +13,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::*;
 
-/// Enough for an overloaded machine.
+/// The timeout of the tests' waits, which is long enough for an overloaded machine.
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// Bytes each way: many packets, filled to the brim.
+/// The number of bytes that are sent in each direction: enough for many full-size packets.
 const LENGTH: usize = 64 * 1024;
 pub(super) const V4: &[&str] = &["10.42.N.0/24"];
 pub(super) const V6: &[&str] = &["fd42:0:0:N::/64"];
@@ -68,7 +68,7 @@ fn list(objects: &BTreeMap<String, Value>, listed: &watch::Sender<Option<Nodes>>
 }
 
 impl Cluster {
-    /// None, loudly, where it cannot run.
+    /// Creates a test cluster. Where the test cannot run, reports that it is skipped and returns `None`.
     pub(super) fn new(backend: Backend, pod_cidrs: &'static [&'static str]) -> Option<Cluster> {
         if let Some(reason) = missing(&["ip", "bridge", "nft"]) {
             testbed_core::skip::because(reason);
@@ -144,7 +144,7 @@ impl Cluster {
         }
     }
 
-    /// Starts it, or starts it again.
+    /// Starts or restarts a node's routing task.
     pub(super) fn start(&self, node: &mut Node) {
         node.stop();
         let (config, objects, listed) = (
@@ -201,7 +201,7 @@ impl Node {
         }
     }
 
-    /// Its routes to other nodes, and where its tunnels lead.
+    /// Returns the node's routes to other nodes, and the destinations of its tunnels.
     pub(super) fn shown(&self) -> String {
         self.host.sh("ip route show proto 88; ip -6 route show proto 88; bridge fdb show | grep ' dst ' || true")
     }
@@ -211,12 +211,12 @@ impl Node {
         eventually(part, || self.shown().contains(part), state);
     }
 
-    /// The message of its condition.
+    /// Returns the message of the node's condition about broken paths.
     pub(super) fn broken(&self) -> Option<String> {
         self.published.borrow().as_ref()?.broken.clone()
     }
 
-    /// Waits until every path has a verdict of probes.
+    /// Waits until probing has reached a result for every path.
     pub(super) fn settles(&self) {
         let saved = self.config.agent_dir.join("network/paths.json");
         let is_settled = || {
@@ -230,7 +230,7 @@ impl Node {
         eventually("probes are answered", is_settled, || self.shown());
     }
 
-    /// Waits until its pod has exchanged data with the other's, in each family and from its own address.
+    /// Waits until this node's pod has exchanged data with the pod of `other`, in each IP family and from its own address.
     pub(super) fn reaches(&self, other: &Node) {
         for (from, to) in self.pod_ips.iter().zip(&other.pod_ips) {
             let state = || {

@@ -35,8 +35,8 @@ fn start(cluster: &Cluster, nodes: &mut [Node; 2]) {
     nodes.iter_mut().for_each(|node| cluster.start(node));
 }
 
-/// Two nodes with one InternalIP, each behind a router that translates it to 203.0.113.N. Only the first `known` have that as
-/// their ExternalIP and can be called.
+/// Creates two nodes with the same InternalIP, each behind a router that translates it to 203.0.113.N. Only the first `known` nodes have
+/// that address as their ExternalIP and can be reached at it.
 fn behind_nat(cluster: &Cluster, known: u8) -> (Vec<Namespace>, [Node; 2]) {
     let mut routers = vec![Namespace::new()];
     routers[0].sh("ip link add switch type bridge; ip link set switch up");
@@ -68,7 +68,7 @@ fn behind_nat(cluster: &Cluster, known: u8) -> (Vec<Namespace>, [Node; 2]) {
 }
 
 #[test]
-fn routes_give_way_to_the_tunnel_when_the_switch_drops_foreign_addresses() {
+fn vxlan_replaces_direct_routes_when_the_switch_drops_foreign_addresses() {
     let Some(cluster) = Cluster::new(Backend::Auto, BOTH) else {
         return;
     };
@@ -94,7 +94,7 @@ fn routes_give_way_to_the_tunnel_when_the_switch_drops_foreign_addresses() {
 }
 
 #[test]
-fn ipv6_alone_is_tunnelled_over_ipv6() {
+fn ipv6_only_cluster_is_tunnelled_over_ipv6() {
     let Some(cluster) = Cluster::new(Backend::Auto, V6) else {
         return;
     };
@@ -120,7 +120,7 @@ fn a_black_hole_for_large_packets_lowers_the_routes_mtu() {
 }
 
 #[test]
-fn both_families_cross_a_router_of_ipv6_with_a_small_mtu() {
+fn both_ip_families_cross_an_ipv6_router_with_a_small_mtu() {
     let Some(cluster) = Cluster::new(Backend::Auto, BOTH) else {
         return;
     };
@@ -139,7 +139,7 @@ fn both_families_cross_a_router_of_ipv6_with_a_small_mtu() {
 }
 
 #[test]
-fn the_tunnel_takes_external_addresses_behind_nat() {
+fn tunnel_uses_external_addresses_behind_nat() {
     let Some(cluster) = Cluster::new(Backend::Auto, BOTH) else {
         return;
     };
@@ -185,7 +185,7 @@ fn a_node_that_answers_no_probes_keeps_its_plain_route() {
 }
 
 #[test]
-fn the_interface_carries_the_pods_packets() {
+fn pod_traffic_uses_the_configured_network_interface() {
     let Some(cluster) = Cluster::new(Backend::Routes, V4) else {
         return;
     };
@@ -207,7 +207,7 @@ fn the_interface_carries_the_pods_packets() {
 }
 
 #[test]
-fn a_broken_path_is_named_until_it_works_again() {
+fn broken_path_is_reported_until_it_works_again() {
     let Some(cluster) = Cluster::new(Backend::Auto, V4) else {
         return;
     };

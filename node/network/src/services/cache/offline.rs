@@ -1,4 +1,5 @@
-//! The cache during an outage: what the masters said last is set aside, and readers see it with the node's own endpoints.
+//! The Service cache during an outage: the masters' last state is set aside, and readers see it with the endpoints that the node computes
+//! itself.
 
 use std::path::Path;
 
@@ -36,7 +37,7 @@ impl ServiceCache {
         }
     }
 
-    /// Goes back to what the masters say.
+    /// Discards the node's own endpoints and returns to the masters' state.
     pub fn forget_local_endpoints(&self) {
         let mut masters = self.masters.lock();
         if let Some(masters) = masters.take() {
@@ -49,7 +50,7 @@ impl ServiceCache {
         self.progress.borrow().is_listed()
     }
 
-    /// What the masters said last.
+    /// Returns the last state that the masters sent.
     pub(crate) fn masters_snapshot(&self) -> Snapshot {
         self.with_masters_state(|state| state.snapshot())
     }

@@ -1,4 +1,4 @@
-//! What a node that is offline makes of a Service with one pod here and one elsewhere.
+//! Tests of the endpoints that an offline node computes for a Service with one local and one remote pod.
 
 use serde_json::{from_value, json};
 
@@ -23,7 +23,7 @@ fn cache() -> ServiceCache {
     cache
 }
 
-/// From `NAMESPACE APP ADDRESS READY`.
+/// Builds a pod from the notation `NAMESPACE APP ADDRESS READY`.
 fn pod(words: &str) -> Arc<Pod> {
     let words: Vec<&str> = words.split(' ').collect();
     let pod = json!({

@@ -9,7 +9,7 @@ fn service(value: serde_json::Value) -> ServiceInfo {
 }
 
 #[test]
-fn service_is_reduced() {
+fn api_service_is_reduced_to_the_needed_fields() {
     let info = service(json!({
         "metadata": {"namespace": "ns", "name": "web"},
         "spec": {
@@ -38,7 +38,7 @@ fn service_is_reduced() {
 }
 
 #[test]
-fn headless_and_external_names_have_no_address() {
+fn headless_and_external_name_services_have_no_cluster_ip() {
     let headless = service(json!({
         "metadata": {"namespace": "ns", "name": "db"}, "spec": {"clusterIP": "None", "clusterIPs": ["None"]},
     }));

@@ -19,7 +19,7 @@ fn slice(name: &str, address: &str) -> SliceInfo {
 }
 
 #[test]
-fn indexes_follow_changes() {
+fn service_state_indexes_follow_changes() {
     let address: IpAddr = "10.42.0.5".parse().expect("address");
     let mut state = ServiceState::default();
     let web =
@@ -47,9 +47,9 @@ fn indexes_follow_changes() {
 }
 
 proptest::proptest! {
-    /// As the DNS process gets them, and as a checkpoint holds them.
+    /// The changes are checked both as the DNS process receives them and as a checkpoint stores them.
     #[test]
-    fn changes_lead_from_any_state_to_any_other(
+    fn computed_changes_turn_any_service_state_into_any_other(
         states in proptest::collection::vec(proptest::collection::vec((0..4_u8, 0..3_u8), 0..6), 1..5),
     ) {
         let (mut copy, mut sent) = (ServiceState::default(), Snapshot::default());

@@ -1,6 +1,6 @@
 //! Variables from a file in one of the pod's volumes (`fileKeyRef`, KEP-3721): lines of `NAME='value'`, as a shell reads them.
 //!
-//! The pod writes that file, so it may be a link, a pipe or endless; and no error shows what it holds.
+//! The pod writes that file, so it may be a symlink, a pipe or endless. No error reveals the file's content.
 //!
 //! Upstream: `pkg/kubelet/util/env`.
 
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use k8s_openapi::api::core::v1::FileKeySelector;
 use rustix::fs::{Mode, OFlags, ResolveFlags, open, openat2};
 
-/// Bytes of a file that are read.
+/// The maximum number of bytes that are read from an environment file.
 const MAX_BYTES: u64 = 1 << 20;
 const BLANKS: [char; 2] = [' ', '\t'];
 
@@ -54,7 +54,7 @@ pub(super) fn value(
     }
 }
 
-/// Links are resolved as if the volume were the root.
+/// Reads a file in a volume. Symlinks are resolved as if the volume were the root directory.
 fn read(volume: &Path, path: &str) -> io::Result<String> {
     let root = open(volume, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
@@ -75,7 +75,8 @@ fn read(volume: &Path, path: &str) -> io::Result<String> {
     }
 }
 
-/// The first value of `key`, or nothing; or the line before it that is wrong, and why.
+/// Returns the first value of `key` in an environment file, or an empty string if it has none. Fails with the number of an earlier invalid
+/// line and the reason.
 fn find(text: &str, key: &str) -> Result<String, (usize, &'static str)> {
     let mut lines = text.lines().zip(1..);
     while let Some((line, number)) = lines.next() {
@@ -100,7 +101,7 @@ fn find(text: &str, key: &str) -> Result<String, (usize, &'static str)> {
     Ok(String::new())
 }
 
-/// A value in single quotes that begins with `first` and may go on in further lines.
+/// Parses a value in single quotes that begins in `first` and may continue in the `further` lines.
 fn quoted<'a>(
     first: &'a str,
     further: impl Iterator<Item = &'a str>,
@@ -128,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_syntax_is_the_kubelets() {
+    fn env_file_syntax_matches_the_kubelet() {
         for (text, expected) in [
             ("# note\n\n  A='1' # one\nA='2'", Ok("1")),
             (

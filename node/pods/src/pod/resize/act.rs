@@ -1,4 +1,4 @@
-//! Takes a pod's new resources to its cgroup and to the runtime, and says how it goes.
+//! Applies a pod's new resources to its cgroup and to the runtime, and reports the progress.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use super::{
     IN_PROGRESS, MemoryLimit, PENDING, ResizeError, check_memory, event, is_pod_outdated, outdated,
 };
 
-/// Wait before resources that could not be set are tried again.
+/// The delay before a failed resize is retried.
 const RETRY: SignedDuration = SignedDuration::from_secs(10);
 
 impl Worker {
-    /// Asks for what the spec wants now. Returns the pod as it may run: with the resources allocated to it.
+    /// Requests the allocation of the resources in the current spec. Returns the pod with the resources that are allocated to it.
     pub(in crate::pod) async fn allocate(&mut self, pod: &Arc<Pod>) -> Arc<Pod> {
         let (allocation, pending) = self.deps.allocations.allocate(pod);
         let generation = pod.metadata.generation.unwrap_or(0);
@@ -65,7 +65,7 @@ impl Worker {
         conditions.find(|c| c.type_ == type_)
     }
 
-    /// Ends a resize that every running container has got.
+    /// Completes a resize once it has been applied to every running container.
     async fn complete_resize(&mut self, pod: &Pod) {
         let Some(generation) = self.observed.resize.in_progress else {
             return;
@@ -113,7 +113,7 @@ impl Worker {
         });
     }
 
-    /// Sends the runtime all changed resources that need no restart. True: the status has something to say in any case.
+    /// Sends the runtime all changed resources that need no restart. Always returns true, since the status must be updated either way.
     pub(in crate::pod) async fn resize(&mut self, pod: &Arc<Pod>) -> bool {
         let result = self
             .try_resize(pod)

@@ -1,4 +1,4 @@
-//! Table tests of a resize: what is done about it, and what is said.
+//! Table tests of a resize: the actions that are taken, and the conditions and Events that are reported.
 
 use node_core::waiting::Waiting;
 use serde_json::{Value, json};
@@ -41,7 +41,7 @@ fn observed(actuated: Value) -> Observed {
 }
 
 #[test]
-fn a_policy_decides_how() {
+fn resize_policy_decides_between_in_place_update_and_restart() {
     let check = |resources: Value, expect: &str| {
         let policy = json!([{"resourceName": "cpu", "restartPolicy": "NotRequired"},
             {"resourceName": "memory", "restartPolicy": "RestartContainer"}]);
@@ -72,7 +72,7 @@ fn a_policy_decides_how() {
 }
 
 #[test]
-fn memory_in_use_is_not_taken_away() {
+fn memory_limit_is_not_lowered_below_current_usage() {
     let change = |limit, before, used| MemoryLimit {
         limit,
         before,
@@ -102,7 +102,7 @@ fn memory_in_use_is_not_taken_away() {
 }
 
 #[test]
-fn what_is_said() {
+fn resize_state_is_reported_in_pod_conditions() {
     let resize = Resize {
         pending: Some(Waiting {
             reason: "Deferred".into(),
@@ -140,7 +140,7 @@ fn what_is_said() {
 }
 
 #[test]
-fn pod_level_limits_reach_the_containers_that_have_none_and_then_the_pod() {
+fn pod_level_limits_are_applied_to_containers_without_limits_and_then_to_the_pod() {
     let check = |own: Value, inherited: Option<&str>, expect: [usize; 2]| {
         let limit = |memory: &str| serde_json::from_value(json!({"limits": {"memory": memory}}));
         let mut pod = pod(own.clone(), Value::Null);

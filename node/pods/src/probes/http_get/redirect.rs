@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn locations() {
+    fn redirect_locations_are_resolved_against_the_request_url() {
         let from = Target {
             https: false,
             host: "10.0.0.1".into(),

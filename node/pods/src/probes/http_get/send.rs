@@ -8,12 +8,12 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Go limits only the size of the head.
+/// The maximum number of response headers. It is high because Go limits only the total size of the head.
 const MAX_HEADERS: usize = 1000;
 const MAX_HEAD_BYTES: u32 = 256 << 10;
 
 pub(super) type Request = http::Request<Empty<Bytes>>;
-/// The response, and the task without which its body does not arrive.
+/// The response, and the connection's task, which must keep running for the body to arrive.
 type Sent = hyper::Result<(Response<Incoming>, AbortOnDropHandle<hyper::Result<()>>)>;
 
 pub(super) async fn http1<S>(stream: S, request: Request) -> Sent

@@ -28,7 +28,7 @@ async fn calls_to_a_runtime_that_hangs_time_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stalled_runtime_fails_no_probe() {
+async fn stalled_runtime_does_not_fail_a_probe() {
     let end = Instant::now() + Duration::from_secs(60);
     let cri = serve(move |_, _| sleep_until(end).map(|()| Outcome::message(Vec::new())));
     assert_eq!(probe(&cri).await, (Code::Ok, 60));
@@ -46,7 +46,7 @@ async fn a_command_that_keeps_its_output_open_times_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_broken_call_is_unavailable_and_what_is_gone_is_stopped() {
+async fn reset_call_is_unavailable_and_stopping_what_is_gone_succeeds() {
     let cri = serve(|_, _| ready(Outcome::Reset));
     assert_eq!(ends(cri.stop_sandbox("s")).await, (Code::Unavailable, 0));
     let cri = serve(|_, _| ready(Outcome::Error(Status::not_found(""))));

@@ -16,7 +16,7 @@ pub(in crate::devices) struct Device {
     pub(in crate::devices) pool: String,
     pub(in crate::devices) name: String,
     pub(in crate::devices) share_id: Option<String>,
-    /// None: it is for all requests of the claim.
+    /// The claim's requests that this device is for; if empty, it is for all of them.
     pub(super) requests: Vec<String>,
     pub(in crate::devices) cdi_ids: Vec<String>,
 }
@@ -26,11 +26,12 @@ pub(in crate::devices) struct Claim {
     pub(super) namespace: String,
     pub(super) name: String,
     pub(super) uid: String,
-    /// `DRIVER/POOL/DEVICE`, and whether no other claim may have it.
+    /// The allocated devices as `DRIVER/POOL/DEVICE`, each with whether it is exclusive to this claim.
     allocated: BTreeMap<String, bool>,
-    /// The devices by driver; None until it has prepared them, and once it may have begun to unprepare them.
+    /// The prepared devices by driver. The value is `None` until the driver has prepared them, and again once it may have begun to
+    /// unprepare them.
     pub(super) drivers: BTreeMap<String, Option<Vec<Device>>>,
-    /// Held while drivers are called for the claim: one pod may start while another ends.
+    /// The lock that is held while drivers are called for the claim, since one pod may start while another ends.
     #[serde(skip)]
     pub(super) lock: Arc<tokio::sync::Mutex<()>>,
 }
@@ -83,16 +84,16 @@ impl Claim {
 #[derive(Debug, Serialize, Deserialize)]
 struct Entry {
     claim: Claim,
-    /// The UIDs of the pods that use it.
+    /// The UIDs of the pods that use the claim.
     pods: BTreeSet<String>,
 }
 
-/// By the claim's UID.
+/// The claims that this node's pods use, keyed by the claim's UID.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Claims(BTreeMap<String, Entry>);
 
 impl Claims {
-    /// What drivers set up does not outlast a reboot.
+    /// Marks all claims as unprepared, since what drivers set up does not survive a reboot.
     pub(super) fn forget_preparation(&mut self) {
         for entry in self.0.values_mut() {
             entry.claim.forget_preparation();
@@ -114,7 +115,8 @@ impl Claims {
         self.0.values().find(is_it).map(|entry| &entry.claim)
     }
 
-    /// The cluster deallocates the claim of a force-deleted pod while that still runs here. Its devices are not free yet.
+    /// Returns an error if a device of `new` is still in use by a known claim. The cluster deallocates the claim of a force-deleted pod
+    /// while that pod still runs here.
     pub(super) fn check(&self, new: &Claim) -> Result<(), ClaimError> {
         for Entry { claim: old, .. } in self.0.values() {
             let conflicts = |(id, is_exclusive): &(&String, &bool)| {
@@ -134,7 +136,7 @@ impl Claims {
         Ok(())
     }
 
-    /// A claim that is known stays as it is.
+    /// Records that a pod uses a claim. If the claim is already known, its stored data is kept.
     pub(super) fn add(&mut self, pod: &str, claim: Claim) {
         let pods = BTreeSet::new();
         let entry = self.0.entry(claim.uid.clone());
@@ -156,7 +158,8 @@ impl Claims {
         }
     }
 
-    /// Whether the pod is the claim's last. Then a pod that comes later has it prepared again.
+    /// Returns whether the pod is the last that uses the claim. If so, the claim is marked as unprepared, so that a later pod has it
+    /// prepared again.
     pub(super) fn begin_unprepare(&mut self, claim: &str, pod: &str) -> bool {
         let is_last = |entry: &&mut Entry| entry.pods.iter().all(|other| other == pod);
         let entry = self.0.get_mut(claim).filter(is_last);

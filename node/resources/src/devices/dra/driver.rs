@@ -24,11 +24,11 @@ use super::claims::{Claim, Device};
 const PREPARE: &str = "NodePrepareResources";
 const UNPREPARE: &str = "NodeUnprepareResources";
 const CALL_TIMEOUT: Duration = Duration::from_secs(45);
-/// How often a driver is tried that has no open health stream.
+/// The interval of connection attempts to a driver that has no open health stream.
 const RECONNECT_PERIOD: Duration = Duration::from_secs(10);
-/// For how long a report of health holds, unless it says otherwise.
+/// How long a device health report is valid, unless the report specifies another timeout.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(30);
-/// The most that a pod's status takes of a message.
+/// The maximum length of a device health message in a pod's status, in bytes.
 const MAX_MESSAGE_BYTES: usize = 1024;
 
 /// The version of the service `DRAPlugin`.
@@ -41,14 +41,14 @@ pub(super) enum Version {
 /// A device's health and the message about it, as a pod's status has them.
 pub(super) type Health = (&'static str, Option<String>);
 
-/// By pool and device, with the time at which each expires.
+/// The health reports by pool and device, each with the time at which it expires.
 type Reports = BTreeMap<(String, String), (Health, Instant)>;
 
 pub(super) struct Driver {
     pub(super) name: String,
     socket: PathBuf,
     version: Version,
-    /// A driver that is killed leaves its sockets behind.
+    /// Whether the driver can be reached. Its sockets do not show that, since a killed driver leaves them behind.
     connected: AtomicBool,
     reports: Mutex<Reports>,
     changes: watch::Sender<()>,
@@ -188,7 +188,7 @@ impl Driver {
         }
     }
 
-    /// A report that only repeats the last wakes no pod.
+    /// Applies a change to the health reports. A report that only repeats the previous one wakes no pod.
     fn update_reports(&self, change: impl FnOnce(&mut Reports)) {
         let mut reports = self.reports.lock();
         let before = reports.clone();
@@ -211,7 +211,8 @@ fn message(claim: &Claim) -> v1::Claim {
     }
 }
 
-/// `error` is that of the claim's result, if the response has one.
+/// Converts a driver's result for one claim to a `Result`. `error` is the error text of that result, or `None` if the response has no
+/// result for the claim.
 fn check(method: &'static str, claim: &Claim, error: Option<&String>) -> Result<(), ClaimError> {
     let claim = claim.name.clone();
     match error {

@@ -16,7 +16,7 @@ use super::claims::Device;
 use super::driver::{Driver, Version};
 use super::{ClaimError, Dra};
 
-/// By the names that drivers register with, the best first.
+/// The supported DRA service versions, by the names with which drivers register, the preferred version first.
 const VERSIONS: [(&str, Version); 2] = [
     ("v1.DRAPlugin", Version::V1),
     ("v1beta1.DRAPlugin", Version::V1Beta1),
@@ -29,7 +29,7 @@ const VERSIONS: [(&str, Version); 2] = [
 struct UnsupportedServices(Vec<String>);
 
 pub(super) struct Drivers {
-    /// In the order of their registration.
+    /// The registered driver instances, in the order of their registration.
     instances: Mutex<Vec<Arc<Driver>>>,
     pub(super) changes: watch::Sender<()>,
 }
@@ -79,7 +79,7 @@ struct Instance {
 }
 
 impl Dra {
-    /// What takes DRA drivers from the plugin manager.
+    /// Returns the handler through which the plugin manager registers DRA drivers.
     pub(in crate::devices) fn plugin_handler(&self, directory: &KubeletDir) -> Arc<dyn Handler> {
         Arc::new(Registry {
             drivers: self.drivers.clone(),

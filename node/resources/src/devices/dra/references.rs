@@ -12,18 +12,18 @@ use super::ClaimError;
 
 /// A claim of the pod.
 pub(super) struct Reference<'a> {
-    /// The name of the object.
+    /// The name of the ResourceClaim object.
     pub(super) name: &'a str,
-    /// Whether it was made for the pod from a template.
+    /// Whether the claim was generated for the pod from a template.
     is_generated: bool,
 }
 
 /// A claim, or one of its requests, that a container uses.
 pub(in crate::devices) struct Use<'a> {
-    /// The name of the object.
+    /// The name of the ResourceClaim object.
     pub(in crate::devices) claim: &'a str,
     pub(super) request: Option<&'a str>,
-    /// Its name in `allocatedResourcesStatus`; an extended resource has none.
+    /// The claim's name in `allocatedResourcesStatus`; an extended resource has none.
     pub(super) status_name: Option<String>,
 }
 
@@ -42,7 +42,7 @@ fn pod_claims(pod: &Pod) -> &[PodResourceClaim] {
     claims.unwrap_or_default()
 }
 
-/// None if the pod's status says that no claim is needed.
+/// Resolves an entry of the pod's `resourceClaims` to its ResourceClaim. Returns `None` if the pod's status says that no claim is needed.
 fn resolve<'a>(
     pod: &'a Pod,
     claim: &'a PodResourceClaim,
@@ -105,7 +105,8 @@ pub(super) fn of_container<'a>(pod: &'a Pod, container: &'a Container) -> Vec<Us
 }
 
 impl Reference<'_> {
-    /// Whether the object is the pod's to use. A pod that names its node has passed no scheduler.
+    /// Returns an error unless the pod may use the ResourceClaim. The node must check this, since a pod that sets its own node bypasses the
+    /// scheduler.
     pub(super) fn check(&self, pod: &Pod, claim: &ResourceClaim) -> Result<(), ClaimError> {
         let uid = spec::uid(pod);
         let mut owners = claim.metadata.owner_references.iter().flatten();

@@ -12,11 +12,12 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Dra;
 
-/// How long a driver has to come back, also after a start of the agent. Calls that fail are repeated as often.
+/// How long a driver may be gone before its ResourceSlices are deleted, also after a start of the agent. Failed calls are retried at the
+/// same interval.
 const WIPING_DELAY: Duration = Duration::from_secs(30);
 
 impl Dra {
-    /// Never returns.
+    /// Deletes this node's ResourceSlices of drivers that stay away. Never returns.
     pub(in crate::devices) async fn wipe_slices(&self, node: &str) {
         let slices: Api<ResourceSlice> = Api::all(self.client.clone());
         let of_node = format!("spec.nodeName={node}");

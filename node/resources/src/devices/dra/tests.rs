@@ -61,7 +61,7 @@ impl DraPlugin for Fake {
     }
 }
 
-/// Every claim has the same device, and is reserved for the pods 1 and 2.
+/// A fake API in which every claim has the same device, and is reserved for the pods 1 and 2.
 async fn api(request: http::Request<Body>) -> Result<http::Response<Body>, Infallible> {
     let name = request.uri().path().rsplit('/').next().unwrap();
     let result = json!({"request": "small", "driver": DRIVER, "pool": "p", "device": "d", "adminAccess": name == "admin"});

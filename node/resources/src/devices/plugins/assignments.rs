@@ -1,6 +1,6 @@
-//! Which container has which devices of device plugins, and which it may get. Pure.
+//! The assignment of device plugins' devices to containers, and the choice of devices for a request. Pure.
 //!
-//! Two containers have the same device only if they are of one pod and never run together.
+//! Two containers have the same device only if they belong to one pod and never run together.
 //!
 //! Upstream: `pkg/kubelet/cm/devicemanager/pod_devices.go`.
 
@@ -23,26 +23,26 @@ pub(super) struct Request<'a> {
     pub(super) count: usize,
 }
 
-/// What a container has of one resource.
+/// The devices of one resource that are assigned to a container.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Assignment {
-    /// None while it waits.
+    /// The IDs of the assigned devices; empty while the container waits for them.
     pub(super) ids: Ids,
     /// The response to `Allocate`, if there was one in this boot.
     pub(super) options: Option<RunOptions>,
 }
 
-/// By resource.
+/// A container's device assignments, keyed by resource name.
 pub(super) type OfContainer = BTreeMap<String, Assignment>;
 
-/// By pod UID and container.
+/// The device assignments of all containers, keyed by pod UID and container name.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Assignments(BTreeMap<String, BTreeMap<String, OfContainer>>);
 
 /// The healthy devices that a request can be met from.
 #[derive(Debug)]
 pub(super) struct Candidates {
-    /// Those of its own pod, which it gets in any case.
+    /// The devices that are reused from the container's own pod, which it gets in any case.
     pub(super) reused: Ids,
     pub(super) free: Ids,
 }
@@ -66,7 +66,7 @@ impl Assignments {
         self.0.get(uid)?.get(container)
     }
 
-    /// Adds an empty one if there is none.
+    /// Returns a container's assignment of a resource, adding an empty one if there is none.
     pub(super) fn entry(&mut self, uid: &str, container: &str, resource: &str) -> &mut Assignment {
         let of_pod = self.0.entry(uid.into()).or_default();
         let of_container = of_pod.entry(container.into()).or_default();
@@ -77,12 +77,12 @@ impl Assignments {
         self.entry(spec::uid(request.pod), request.container, request.resource)
     }
 
-    /// Whether the pod had any.
+    /// Removes all assignments of a pod, and returns whether it had any.
     pub(super) fn release(&mut self, uid: &str) -> bool {
         self.0.remove(uid).is_some()
     }
 
-    /// Pod UID, container and devices.
+    /// Returns the assignments of one resource, each as pod UID, container name and device IDs.
     fn of_resource(&self, resource: &str) -> Vec<(&str, &str, &Ids)> {
         let mut found = Vec::new();
         for (uid, containers) in &self.0 {
@@ -98,7 +98,7 @@ impl Assignments {
         !self.of_resource(resource).is_empty()
     }
 
-    /// After a reboot a device may have another path, so its plugin is asked again.
+    /// Discards the stored `Allocate` responses, so that the plugins are asked again. After a reboot a device may have another path.
     pub(super) fn forget_responses(&mut self) {
         let containers = self.0.values_mut().flat_map(BTreeMap::values_mut);
         for assignment in containers.flat_map(BTreeMap::values_mut) {
@@ -139,7 +139,7 @@ impl Assignments {
         Ok(Candidates { reused, free })
     }
 
-    /// Gives a container that is not running its devices. Of `preferred` only what is free counts.
+    /// Assigns devices to a container that is not running. Devices in `preferred` are used only if they are free.
     pub(super) fn assign(
         &mut self,
         request: Request<'_>,
@@ -161,7 +161,8 @@ impl Assignments {
     }
 }
 
-/// They do unless the first to start is an init container, which ends before the next starts.
+/// Returns whether two containers of a pod can run at the same time. They can unless the first to start is an init container, which ends
+/// before the next starts.
 fn run_together(pod: &Pod, a: &str, b: &str) -> bool {
     let mut init = spec::init_containers(pod).iter();
     let first = init.find(|container| container.name == a || container.name == b);
@@ -176,9 +177,9 @@ mod tests {
     use super::*;
 
     const GPU: &str = "example.com/gpu";
-    /// In the order of their start.
+    /// The names of the test pod's containers, in the order of their start.
     const CONTAINERS: [&str; 5] = ["init", "sidecar", "late-init", "app", "other-app"];
-    /// The most that can run at one time.
+    /// The largest sets of the test pod's containers that can run at the same time.
     const STAGES: [&[&str]; 3] = [
         &["init"],
         &["sidecar", "late-init"],
@@ -269,9 +270,9 @@ mod tests {
             }
         }
 
-        /// Else a pod that the scheduler has placed would not fit.
+        /// If a pod needed more devices, a pod that the scheduler has placed would not fit.
         #[test]
-        fn a_pod_needs_no_more_than_its_effective_request(counts in prop::array::uniform5(0..4usize)) {
+        fn pod_needs_no_more_devices_than_its_effective_request(counts in prop::array::uniform5(0..4usize)) {
             let [init, sidecar, late_init, app, other] = counts;
             let healthy = ids(0..init.max(sidecar + late_init).max(sidecar + app + other));
             let (mut all, pod) = (Assignments::default(), pod(0));

@@ -21,7 +21,7 @@ use crate::devices::RunOptions;
 /// How long a plugin that registers may take to listen, and then to respond.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_RETRY: Duration = Duration::from_millis(100);
-/// The kubelet has no limit here, and admits no other pod meanwhile.
+/// The timeout of a plugin's `Allocate` call. The kubelet has no limit here, and admits no other pod meanwhile.
 const ALLOCATE_TIMEOUT: Duration = Duration::from_secs(120);
 const PRE_START_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -29,7 +29,7 @@ pub(super) struct Endpoint {
     pub(super) resource: String,
     client: DevicePluginClient<Channel>,
     options: pb::DevicePluginOptions,
-    /// Plugins are written for a kubelet, which allocates for one container at a time.
+    /// The lock that serializes allocations. Plugins are written for a kubelet, which allocates for one container at a time.
     pub(super) allocating: Mutex<()>,
     /// Cancelled when another plugin registers the resource.
     pub(super) replaced: CancellationToken,
@@ -71,7 +71,7 @@ impl Endpoint {
         Ok(response.into_inner())
     }
 
-    /// None if the plugin has no preference, or there is nothing to choose.
+    /// Asks the plugin which devices it prefers. The result is empty if the plugin has no preference, or there is nothing to choose.
     pub(super) async fn preferred(
         &self,
         candidates: Candidates,

@@ -1,5 +1,5 @@
-//! How device plugins register: by a call at `device-plugins/kubelet.sock`, or through the plugin manager. A plugin is here while its
-//! `ListAndWatch` stream is open.
+//! The registration of device plugins: by a call at `device-plugins/kubelet.sock`, or through the plugin manager. A plugin counts as
+//! connected while its `ListAndWatch` stream is open.
 //!
 //! Upstream: `pkg/kubelet/cm/devicemanager/plugin/v1beta1`.
 
@@ -25,7 +25,7 @@ use super::endpoint::Endpoint;
 const SOCKET: &str = "kubelet.sock";
 const VERSION: &str = "v1beta1";
 
-/// Why a plugin is not taken, in the kubelet's words.
+/// The reason why a plugin's registration is rejected, in the kubelet's words.
 #[derive(Debug, thiserror::Error)]
 enum RegisterError {
     #[error(
@@ -66,7 +66,7 @@ impl Registry {
         }
     }
 
-    /// Returns if the socket fails or is removed.
+    /// Serves the registration socket for device plugins. Returns only if the socket fails or is removed.
     pub(in crate::devices) async fn serve(self) {
         let directory = self.directory.device_plugins();
         // This tells the plugins to register again.

@@ -153,7 +153,7 @@ fn fake(ids: &'static [&'static str]) -> Fake {
 }
 
 #[tokio::test]
-async fn a_restart_needs_no_plugin_and_a_reboot_waits_for_it() {
+async fn agent_restart_needs_no_device_plugin_but_a_reboot_waits_for_it() {
     let (directory, plugin) = (tempfile::tempdir().unwrap(), fake(&["a", "b"]));
     let agent = Agent::start(directory.path(), "boot");
     agent.plug("first.sock", &plugin).await;
@@ -184,7 +184,7 @@ async fn a_restart_needs_no_plugin_and_a_reboot_waits_for_it() {
 }
 
 #[tokio::test]
-async fn nothing_is_handed_out_that_is_not_checkpointed() {
+async fn no_device_is_handed_out_before_it_is_checkpointed() {
     let directory = tempfile::tempdir().unwrap();
     let blocked = directory.path().join(CHECKPOINT);
     std::fs::create_dir_all(blocked.join("in the way")).unwrap();
@@ -203,7 +203,7 @@ async fn nothing_is_handed_out_that_is_not_checkpointed() {
 }
 
 #[tokio::test]
-async fn the_newest_plugin_counts_and_one_that_stays_away_is_forgotten() {
+async fn newest_device_plugin_is_used_and_an_absent_plugin_is_forgotten() {
     let directory = tempfile::tempdir().unwrap();
     let agent = Agent::start(directory.path(), "boot");
     let old = agent.plug("old.sock", &fake(&["a"])).await;
@@ -231,7 +231,7 @@ async fn the_newest_plugin_counts_and_one_that_stays_away_is_forgotten() {
 }
 
 #[tokio::test]
-async fn a_bad_registration_is_told_why() {
+async fn invalid_plugin_registration_is_rejected_with_the_reason() {
     let directory = tempfile::tempdir().unwrap();
     let agent = Agent::start(directory.path(), "boot");
     let names = [

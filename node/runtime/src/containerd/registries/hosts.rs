@@ -10,12 +10,13 @@ use super::{File, Mirror, RegistryError, Rewriter, Tls, WILDCARD, api_host};
 
 /// The folder that containerd reads for registries without one of their own.
 pub(super) const DEFAULT_FOLDER: &str = "_default";
-/// It stands between the registry's own settings and its mirrors. containerd 1.6 ignores a file without it.
+/// The `[host]` header of a `hosts.toml`, which separates the registry's own settings from its mirrors. containerd 1.6 ignores a file
+/// without it.
 pub(super) const HOST_TABLE: &str = "\n[host]\n";
 /// Where a registry's API is, unless an endpoint names another path.
 const API_PATH: &str = "/v2";
 
-/// By the name of their folder. Entries that are wrong are added to `problems`.
+/// Returns the text of each registry's `hosts.toml`, keyed by the name of its folder. Invalid entries are added to `problems`.
 pub(super) fn files(
     file: &File,
     rewriter: &Rewriter,
@@ -44,7 +45,7 @@ pub(super) fn files(
     mirrors.into_iter().map(one).collect()
 }
 
-/// A name or an address, with an optional port.
+/// Returns whether `text` is a host name or an address, with an optional port.
 pub(super) fn is_host(text: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._:[]".contains(c);
     text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '[')
@@ -52,7 +53,7 @@ pub(super) fn is_host(text: &str) -> bool {
         && url::Url::parse(&format!("https://{text}")).is_ok()
 }
 
-/// A table for each endpoint.
+/// Renders a `hosts.toml` table for each endpoint of a mirror.
 fn tables(
     file: &File,
     host: &str,
@@ -114,7 +115,8 @@ fn is_plain_loopback(authority: &str) -> bool {
     })
 }
 
-/// What the rules put before each repository, with a slash in front. None if they do anything else, which no path can express.
+/// Returns the path prefix, with a leading slash, that a mirror's rewrite rules put before each repository. Returns `None` if the rules do
+/// anything else, which no path can express.
 fn prefix(mirror: &Mirror) -> Option<String> {
     let rules: Vec<_> = mirror.rewrite.iter().flatten().collect();
     let [(pattern, replacement)] = rules[..] else {
@@ -126,7 +128,8 @@ fn prefix(mirror: &Mirror) -> Option<String> {
     (matches!(pattern, "(.*)" | "(.+)") && is_path(prefix)).then(|| format!("/{prefix}"))
 }
 
-/// The files are named to containerd in any case, so that a pull fails rather than goes without them.
+/// Validates the TLS files of a registry host. They are passed to containerd even if this fails, so that a pull fails instead of proceeding
+/// without them.
 fn check(host: &str, tls: &Tls) -> Result<(), RegistryError> {
     if named(&tls.key_file).is_some() && named(&tls.cert_file).is_none() {
         return Err(RegistryError::KeyWithoutCertificate(host.into()));
@@ -146,7 +149,7 @@ fn named(file: &Option<String>) -> Option<&str> {
     file.as_deref().filter(|path| !path.is_empty())
 }
 
-/// The lines about TLS for a host.
+/// Renders the TLS lines of a `hosts.toml` for a host.
 fn tls(file: &File, host: &str) -> String {
     let mut text = String::new();
     let Some(tls) = file.tls(host) else {

@@ -20,7 +20,7 @@ fn entries(folder: &Path) -> impl Iterator<Item = (String, PathBuf)> + use<> {
     entries.filter_map(|entry| Some((entry.file_name().into_string().ok()?, entry.path())))
 }
 
-/// containerd also accepts `HOST_PORT_` for `HOST:PORT`.
+/// Returns the registry host that a folder is named after. containerd also accepts `HOST_PORT_` for `HOST:PORT`.
 fn host_of(folder: String) -> String {
     match folder
         .strip_suffix('_')
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn external_mirrors_come_first_and_hide_none() {
+    fn external_mirrors_come_first_and_own_mirrors_are_kept() {
         let directory = tempfile::tempdir().unwrap();
         let [external, output] = ["external", "output"].map(|name| directory.path().join(name));
         for (file, text) in [

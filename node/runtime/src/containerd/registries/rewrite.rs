@@ -30,10 +30,10 @@ struct Route {
     rules: Vec<(Regex, String)>,
 }
 
-/// By the first part of a request's path.
+/// The rewrite routes, keyed by the first segment of a request's path.
 type Routes = HashMap<String, Route>;
 
-/// The server. It starts with the first rule that needs it, and ends when it is dropped.
+/// The loopback server that applies `rewrite` rules. It starts with the first rule that needs it, and ends when it is dropped.
 #[derive(Default)]
 pub(in crate::containerd) struct Rewriter {
     routes: Arc<Mutex<Routes>>,
@@ -88,7 +88,8 @@ fn compile((pattern, replacement): (&String, &String)) -> Result<(Regex, String)
     }
 }
 
-/// Where `/KEY/REPOSITORY/manifests/TAG` or `/KEY/REPOSITORY/blobs/DIGEST` is. The first rule that changes the repository counts.
+/// Returns the redirect location for `/KEY/REPOSITORY/manifests/TAG` or `/KEY/REPOSITORY/blobs/DIGEST`. The first rule that changes the
+/// repository applies.
 fn location(routes: &Routes, uri: &Uri) -> Option<String> {
     let (key, rest) = uri.path().strip_prefix('/')?.split_once('/')?;
     let (rest, reference) = rest.rsplit_once('/')?;

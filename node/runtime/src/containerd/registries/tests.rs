@@ -76,7 +76,7 @@ configs:
 }
 
 #[test]
-fn mistakes_are_named_without_passwords() {
+fn registries_errors_are_reported_without_passwords() {
     for (text, expected) in [
         ("configs: {a: {auth: secret}}", "line 1"),
         ("configs:\n  a: {auth: {password: \"secret}}", "line 2"),
@@ -138,7 +138,7 @@ fn unknown_keys_leave_the_rest_in_effect() {
 }
 
 #[test]
-fn the_last_valid_file_stays_in_effect() {
+fn last_valid_registries_file_stays_in_effect() {
     let directory = tempfile::tempdir().expect("a directory");
     let paths = Paths::new(directory.path()).expect("a short path");
     let file = directory.path().join("registries.yaml");

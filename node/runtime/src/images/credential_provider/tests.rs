@@ -2,11 +2,12 @@
 
 use super::*;
 
-/// Notes each request, and prints its argument.
+/// A shell script that acts as a credential provider: it records each request, and prints its argument.
 const PLUGIN: &str =
     "cat >>\"$REQUESTS\"; [ -n \"$1\" ] || { echo denied >&2; exit 3; }; echo \"$1\"";
 
-/// The program is a link to the shell: a script that was just written may still be open in another thread's child.
+/// Loads a test provider that gives `response`, with `changes` to its configuration. Its program is a link to the shell, because a script
+/// that was just written may still be open in another thread's child.
 fn load_with(
     folder: &std::path::Path,
     response: &str,
@@ -30,7 +31,7 @@ fn response(key_type: &str, duration: Option<&str>) -> String {
 }
 
 #[tokio::test]
-async fn responses_are_cached_as_they_ask() {
+async fn provider_responses_are_cached_by_their_key_type_and_duration() {
     for (key_type, duration, expected) in [
         ("Image", None, "a.example/x a.example/y b.example/x"),
         ("Registry", Some("5m"), "a.example/x b.example/x"),
@@ -59,7 +60,7 @@ async fn responses_are_cached_as_they_ask() {
 }
 
 #[tokio::test]
-async fn failures_are_named_without_passwords() {
+async fn provider_failures_are_reported_without_passwords() {
     for (response, expected) in [
         (String::new(), "exit status: 3: denied"),
         (response("secret", None), "valid cacheKeyType"),
@@ -84,7 +85,7 @@ async fn failures_are_named_without_passwords() {
 }
 
 #[test]
-fn a_wrong_configuration_names_the_field() {
+fn invalid_provider_config_error_names_the_field() {
     for (changes, expected) in [
         (json!({"name": "../sh"}), "providers[0].name"),
         (json!({"name": "ecr"}), "ecr is not an executable"),

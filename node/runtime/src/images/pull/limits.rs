@@ -1,4 +1,5 @@
-//! How many pulls run at once, and how many begin in a second. A pull beyond a limit waits; with the kubelet one beyond the rate fails.
+//! Limits the number of concurrent pulls, and the rate at which pulls begin. A pull beyond a limit waits; with the kubelet, a pull beyond
+//! the rate fails.
 //!
 //! Upstream: `pkg/kubelet/images/puller.go`, `helpers.go`.
 
@@ -14,7 +15,7 @@ pub struct PullLimits {
     /// The time between two pulls at the allowed rate; zero for any rate.
     interval: Duration,
     burst: u32,
-    /// When the pulls so far would all have begun at that rate.
+    /// The time by which all pulls so far would have begun at the allowed rate.
     paid_until: Mutex<Instant>,
 }
 

@@ -1,7 +1,7 @@
-//! Image pull records: a pulled image may be used only by pods with credentials that the registry has accepted. Without that a pod could
-//! run another one's private image only because both are on one node.
+//! Image pull records: a pulled image may be used only by pods with credentials that the registry has accepted. Otherwise a pod could run
+//! another pod's private image just because both are on one node.
 //!
-//! An image that nobody pulled through the agent was put here by the node's owner, and is for all.
+//! An image that was not pulled through the agent was put here by the node's owner, and every pod may use it.
 //!
 //! Upstream: `pkg/kubelet/images/pullmanager`.
 
@@ -17,9 +17,9 @@ use sha2::{Digest, Sha256};
 use crate::cri::Cri;
 use crate::images::keyring::{Credential, repository};
 
-/// Credentials remembered for one name of an image: more are checked again by the registry.
+/// The maximum number of credentials that are remembered for one image name. Further credentials are checked again by the registry.
 const MAX_PULL_SECRETS: usize = 100;
-/// Wait after the runtime did not respond.
+/// The retry delay after the runtime did not respond.
 const RUNTIME_RETRY: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Credentials that the registry has accepted, without the password.
@@ -31,12 +31,12 @@ struct PullSecret {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum Access {
-    /// It was pulled without credentials, or with the node's.
+    /// Every pod may use the image, since it was pulled without credentials or with the node's.
     All,
     Holders(Vec<PullSecret>),
 }
 
-/// One image, by the names that pods have for it.
+/// The pull record of one image: who may use it under each name that pods have for it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
     id: String,
@@ -45,13 +45,13 @@ struct Record {
 
 #[derive(Default)]
 struct State {
-    /// By the image's id.
+    /// The pull records, keyed by image id.
     records: BTreeMap<String, Record>,
-    /// How many pulls of an image are under way, by name. One that the end of an agent cut off counts until it is known what came of it.
+    /// The number of pulls in progress, by image name. A pull that the agent's exit interrupted counts until its result is known.
     pulling: BTreeMap<String, usize>,
 }
 
-/// The records of this node, in memory and on its disk.
+/// The image pull records of this node, in memory and on its disk.
 pub struct PullRecords {
     pulled: PathBuf,
     pulling: PathBuf,
@@ -65,7 +65,7 @@ pub(super) struct Intent<'a> {
 }
 
 impl Intent<'_> {
-    /// The pull has brought the image, with the credentials that the registry took.
+    /// Records that the pull has succeeded, with the credential that the registry accepted.
     pub(super) fn pulled(self, found: &Image, credential: Option<&Credential>) {
         let (records, image) = (self.records, self.image);
         let allowed = records.allow(&mut records.state.lock(), image, &found.id, credential);
@@ -105,7 +105,8 @@ impl PullRecords {
         records
     }
 
-    /// Reads what is known, without images that are gone: `present` has the ids of all, if the runtime says them.
+    /// Reads the pull records from disk, without those of images that are gone. `present` has the ids of all images, if the runtime has
+    /// listed them.
     fn read(directory: &Path, present: Option<&BTreeSet<String>>) -> PullRecords {
         let (pulled, pulling) = (directory.join("pulled"), directory.join("pulling"));
         let mut state = State::default();
@@ -129,7 +130,8 @@ impl PullRecords {
         }
     }
 
-    /// What came of a pull that was cut off: an image that is here is nobody's until the registry has taken somebody's credentials.
+    /// Records the result of an interrupted pull. If the image is present, no pod may use it until the registry has accepted that pod's
+    /// credentials.
     fn resolve(&self, image: &str, found: Option<&Image>) {
         let mut state = self.state.lock();
         if let Some(found) = found {
@@ -143,8 +145,8 @@ impl PullRecords {
         self.forget_pull(&mut state, image);
     }
 
-    /// An image is about to be pulled. That is written down first: should the agent end before it knows how the pull went, nobody may
-    /// take the image for one of the node's owner.
+    /// Records that an image is about to be pulled. This is written first, so that if the agent exits before it knows the result, the image
+    /// is not mistaken for one that the node's owner provided.
     pub(super) fn begin<'a>(&'a self, image: &'a str) -> std::io::Result<Intent<'a>> {
         let mut state = self.state.lock();
         if !state.pulling.contains_key(image) {
@@ -157,7 +159,7 @@ impl PullRecords {
         })
     }
 
-    /// The image with this id was removed.
+    /// Removes the pull record of an image that was deleted.
     pub fn forget(&self, id: &str) {
         let mut state = self.state.lock();
         state.records.remove(id);
@@ -174,7 +176,7 @@ impl PullRecords {
         let _ = std::fs::remove_file(self.pulling.join(file_name(image)));
     }
 
-    /// Whether a pod with these credentials may use the image that is here; if not, the registry must say so first.
+    /// Returns whether a pod with these credentials may use the image that is present. If not, the registry must accept them first.
     pub(super) fn allows(&self, image: &str, found: &Image, credentials: &[Credential]) -> bool {
         let mut state = self.state.lock();
         // Only a pull gives an image a digest in a repository. Without one it came from an archive, whatever pull was cut off.
@@ -243,7 +245,7 @@ impl PullRecords {
     }
 }
 
-/// Names of images are longer than those of files may be.
+/// Returns the file name for an image name. It is a hash, since image names may be longer than file names.
 fn file_name(name: &str) -> String {
     hex::encode(Sha256::digest(name.as_bytes()))
 }
@@ -284,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_use_what_is_here() {
+    fn present_image_is_usable_only_with_credentials_that_the_registry_accepted() {
         let directory = tempfile::tempdir().expect("a directory");
         let records = PullRecords::read(directory.path(), None);
         let (private, public) = (image("private"), image("public"));
@@ -326,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pull_that_was_cut_off_leaves_nothing_open() {
+    fn interrupted_pull_does_not_make_the_image_usable_by_all() {
         let directory = tempfile::tempdir().expect("a directory");
         let records = PullRecords::read(directory.path(), None);
         // As when the agent is killed.
@@ -351,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn no_end_of_a_pull_locks_an_image_from_an_archive() {
+    fn no_pull_outcome_blocks_an_image_imported_from_an_archive() {
         let imported = Image {
             repo_digests: Vec::new(),
             ..image("i")

@@ -1,7 +1,7 @@
-//! `/metrics/cadvisor`: what cgroups count, under the names that dashboards and rules for Kubernetes read.
+//! `/metrics/cadvisor`: the cgroups' statistics, under the names that dashboards and rules for Kubernetes read.
 //!
-//! One row per family. Subjects are the machine, each pod's cgroup, its sandbox (which the pod's traffic is counted for) and its
-//! containers, told apart by the labels that a kubelet gives them.
+//! One row per metric family. The subjects are the machine, each pod's cgroup, its sandbox (to which the pod's traffic is attributed) and
+//! its containers, distinguished by the labels that a kubelet gives them.
 
 use std::path::Path;
 
@@ -22,7 +22,7 @@ struct CgroupInfo<'a> {
     pod: Option<&'a Pod>,
     container: &'a str,
     image: &'a str,
-    /// Of a container or sandbox.
+    /// The value of the label `name`, which only containers and sandboxes have.
     name: &'a str,
     path: String,
     started: i64,
@@ -32,7 +32,7 @@ struct CgroupInfo<'a> {
     interfaces: Vec<Interface>,
     threads: Option<(u64, u64)>,
     processes: usize,
-    /// Waits for processors, memory and disks.
+    /// The pressure stall information for CPU, memory and I/O.
     pressure: [Option<Pressure>; 3],
     /// The node's own disk; the runtime keeps the containers' share to itself.
     filesystem: Option<(String, Filesystem)>,
@@ -52,7 +52,7 @@ impl CgroupInfo<'_> {
     }
 }
 
-/// The values of series with the labels that they have besides.
+/// The values of a metric's series, each with its additional labels.
 type Values = Vec<(Vec<(&'static str, String)>, f64)>;
 
 fn one(value: Option<f64>) -> Values {
@@ -63,7 +63,7 @@ fn cpu_stats(info: &CgroupInfo, value: fn(&CpuStats) -> f64) -> Values {
     one(info.cpu_stats.as_ref().map(value))
 }
 
-/// Only where there is a limit that could hold the container back.
+/// Returns a CPU throttling metric, only for a cgroup that has a CPU limit.
 fn throttling(info: &CgroupInfo, value: fn(&CpuStats) -> f64) -> Values {
     let limited = info.cpu_stats.as_ref().filter(|p| p.quota.is_some());
     one(limited.map(value))
@@ -109,7 +109,7 @@ fn filesystem(info: &CgroupInfo, value: fn(&Filesystem) -> u64) -> Values {
         .collect()
 }
 
-/// Microseconds in which some processes waited, or all of them.
+/// Returns a pressure metric: the time in which some or all processes were stalled, converted from microseconds to seconds.
 fn waits(info: &CgroupInfo, resource: usize, value: fn(&Pressure) -> u64) -> Values {
     let pressure = info.pressure[resource].as_ref();
     one(pressure.map(|p| seconds(value(p) * 1000)))
@@ -186,7 +186,7 @@ const FAMILIES: &[Row] = &[
     ("container_threads_max", Gauge, "Maximum number of threads allowed inside the container, infinity if value is zero", |s| one(s.threads.map(|(_, most)| count(most)))),
 ];
 
-/// The whole page.
+/// Renders the whole `/metrics/cadvisor` page.
 pub(super) fn page(usage: &Usage, machine: &Machine, data_dir: &Path) -> String {
     let now = Timestamp::now();
     let cgroups = cgroups(usage, data_dir);

@@ -1,4 +1,4 @@
-//! How full the volumes behind claims are, under the kubelet's names: dashboards and alerts for full disks read them.
+//! The usage metrics of the volumes behind claims, under the kubelet's names, which dashboards and alerts for full disks read.
 //!
 //! Upstream: `pkg/kubelet/metrics/collectors/volume_stats.go`.
 
@@ -51,7 +51,7 @@ fn amount(amount: Option<Amount>, part: fn(Amount) -> i64) -> Option<f64> {
     amount.map(|amount| count(part(amount).max(0).unsigned_abs()))
 }
 
-/// Writes them for all claims of these pods, each once.
+/// Writes the volume metrics for all claims of these pods, each claim once.
 pub(super) async fn write(text: &mut Page, context: &Context, pods: &[Arc<v1::Pod>]) {
     let volumes = &context.deps.volumes;
     let published = pods.iter().map(|pod| volumes.published(spec::uid(pod)));

@@ -14,7 +14,7 @@ use crate::server::Context;
 
 use Kind::{Counter, Gauge};
 
-/// The whole page.
+/// Renders the whole `/metrics` page of the agent.
 pub(super) async fn page(context: &Context) -> Result<String, tonic::Status> {
     let cri = &context.deps.cri;
     let (containers, sandboxes) =
@@ -93,7 +93,7 @@ async fn denied_packets(text: &mut Page, context: &Context) {
     }
 }
 
-/// How long a certificate is still good: alerts watch it.
+/// Writes the metric of the seconds until a certificate expires, which alerts watch.
 fn certificate(text: &mut Page, of: &str, identity: &Identity) {
     if let Some(seconds) = tls::seconds_left(&identity.cert) {
         let name = format!("kubelet_certificate_manager_{of}_ttl_seconds");
@@ -102,7 +102,7 @@ fn certificate(text: &mut Page, of: &str, identity: &Identity) {
     }
 }
 
-/// Volumes that pods ask for, and those that are there.
+/// Writes the metric of the volumes that pods request, and of those that are set up.
 fn managed_volumes(text: &mut Page, context: &Context, pods: &[std::sync::Arc<v1::Pod>]) {
     let mut counts: BTreeMap<(&str, &str), u64> = BTreeMap::new();
     for pod in pods {

@@ -7,7 +7,7 @@ use node_pods::probes::{BUCKETS, Durations, ProbeCounts, probe_counts};
 
 use super::text::count;
 
-/// The whole page.
+/// Renders the whole `/metrics/probes` page.
 pub(super) fn page() -> String {
     text_of(&probe_counts())
 }
@@ -39,7 +39,7 @@ fn text_of(counts: &[ProbeCounts]) -> String {
     text.finish()
 }
 
-/// Of the pods of one name together: this family has no label for their uid.
+/// Writes the probe duration histograms. Pods with the same name are added together, since this family has no label for their uid.
 fn durations(text: &mut Page, counts: &[ProbeCounts]) {
     let mut all: BTreeMap<[&str; 4], Durations> = BTreeMap::new();
     for probe in counts.iter().filter(|probe| probe.times.count > 0) {

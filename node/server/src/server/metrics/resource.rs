@@ -55,7 +55,7 @@ const CONTAINERS: [(&str, Kind, &str, Sampler); 5] = [
     ),
 ];
 
-/// The whole page.
+/// Renders the whole `/metrics/resource` page.
 pub(super) fn page(usage: &Usage) -> String {
     let mut text = Page::default();
     let at = Some(Timestamp::now().as_millisecond());

@@ -3,7 +3,7 @@
 /// One series' labels, in the order in which they are shown.
 pub(super) type Labels<'a> = Vec<(&'a str, &'a str)>;
 
-/// Nanoseconds as Prometheus counts time.
+/// Converts nanoseconds to seconds, Prometheus' unit of time.
 #[expect(
     clippy::cast_precision_loss,
     reason = "Prometheus counts in floating point"
@@ -12,7 +12,7 @@ pub(super) fn seconds(nanoseconds: u64) -> f64 {
     nanoseconds as f64 / 1e9
 }
 
-/// Any count as Prometheus has it.
+/// Converts a count to the floating-point value that Prometheus uses.
 #[expect(
     clippy::cast_precision_loss,
     reason = "Prometheus counts in floating point"

@@ -1,4 +1,4 @@
-//! Deleted volumes come back for their claim alone, and give way when their space is needed.
+//! Tests that deleted volumes are restored only for their own claim, and are removed when their space is needed.
 
 use std::os::unix::fs::{FileExt, MetadataExt};
 
@@ -10,7 +10,7 @@ use super::*;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// The claim's name and UID are the handle.
+/// Deletes a volume and keeps its data. The handle serves as the claim's name and UID.
 pub(super) async fn keep(volumes: &LocalVolumes, handle: &str) -> Result<Option<Timestamp>> {
     let request = KeepRequest {
         claim: format!("shop/{handle}"),
@@ -44,7 +44,7 @@ fn image_of(volumes: &LocalVolumes, handle: &str) -> PathBuf {
     volumes.current.folders.path(handle).unwrap().join(IMAGE)
 }
 
-/// Makes a raw volume, writes so many MiB into its middle, and deletes it. Returns its content.
+/// Creates a raw volume of `mib` MiB, writes `written` MiB into its middle, and deletes it. Returns its content.
 async fn keep_written(volumes: &LocalVolumes, handle: &str, mib: u64, written: u64) -> Vec<u8> {
     volumes.create(raw(handle, mib)).await.unwrap();
     let image = image_of(volumes, handle);
@@ -60,7 +60,7 @@ async fn keep_written(volumes: &LocalVolumes, handle: &str, mib: u64, written: u
 }
 
 #[tokio::test]
-async fn an_empty_successor_does_not_displace_the_kept_data() {
+async fn recreated_empty_claim_does_not_displace_the_kept_data() {
     let Some(fixture) = Fixture::new() else {
         return;
     };
@@ -109,7 +109,7 @@ async fn a_kept_volume_gives_back_the_blocks_of_deleted_files() {
 }
 
 #[tokio::test]
-async fn a_deleted_volume_comes_back_for_its_claim_alone() {
+async fn deleted_volume_is_restored_only_for_its_own_claim() {
     let Some(mut fixture) = Fixture::new() else {
         return;
     };
@@ -150,7 +150,7 @@ async fn a_deleted_volume_comes_back_for_its_claim_alone() {
 }
 
 #[tokio::test]
-async fn kept_volumes_give_way() {
+async fn kept_volumes_are_removed_when_their_space_is_needed() {
     let Some(fixture) = Fixture::new() else {
         return;
     };

@@ -16,11 +16,11 @@ const CLEANUP: &str = "--cleanup";
 const POLL_PERIOD: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The cluster's objects by their paths.
+/// A client that accesses the cluster's objects by their API paths.
 pub struct Api(pub kube::Client);
 
 impl Api {
-    /// The response is null if the object does not exist.
+    /// Sends a request to the API. The response is null if the object does not exist.
     async fn send(
         &self,
         method: Method,
@@ -75,7 +75,7 @@ pub enum Action {
         object: Value,
     },
     StartOwnProxy,
-    /// kube-proxy leaves its rules behind when it ends, and they would lead to pods that are gone.
+    /// Removes kube-proxy's rules, which it leaves behind when it exits and which would route to pods that no longer exist.
     CleanUpKubeProxy,
 }
 

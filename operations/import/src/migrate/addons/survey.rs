@@ -31,7 +31,7 @@ pub struct Retirement {
     /// The objects that the actions change or delete, as they are now.
     pub objects: Vec<Value>,
     pub notes: Vec<String>,
-    /// What the add-on does and Xebec would not.
+    /// The things that the add-on does and Xebec would not do.
     pub unsupported: Vec<String>,
 }
 
@@ -84,7 +84,8 @@ impl Retirement {
         Ok(())
     }
 
-    /// An APIService without its pods would break discovery, and with it the deletion of namespaces.
+    /// Adds the steps that retire metrics-server, including its APIService. An APIService without its pods would break discovery, and with
+    /// it the deletion of namespaces.
     async fn metrics_server(&mut self, api: &Api) -> Result<()> {
         let path = "/apis/apiregistration.k8s.io/v1/apiservices/v1beta1.metrics.k8s.io";
         let service = api.get(path).await?["spec"]["service"].clone();

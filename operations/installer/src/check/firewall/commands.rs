@@ -1,6 +1,6 @@
-//! The commands that open ports to the cluster's machines, as `docs/requirements.md` has them. Pure.
+//! The firewall commands that open ports to the cluster's machines, as `docs/requirements.md` shows them. Pure.
 //!
-//! Each names a source: VXLAN authenticates nothing, and the other ports are nobody else's business.
+//! Each command restricts the source, because VXLAN has no authentication and no outsider needs the other ports.
 
 use ipnet::IpNet;
 
@@ -9,16 +9,16 @@ pub(super) enum Firewall<'a> {
     Ufw,
     Firewalld,
     Iptables,
-    /// With `FAMILY TABLE CHAIN`.
+    /// nftables, with the chain given as `FAMILY TABLE CHAIN`.
     Nftables(&'a str),
 }
 
-/// Those that may connect.
+/// The source addresses that may connect.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Source {
     pub(super) is_ipv6: bool,
     pub(super) range: Option<IpNet>,
-    /// For the user to fill in if the range is not known, as on a cloud machine whose address has no subnet.
+    /// A placeholder for the user to fill in if the address range is not known, as on a cloud machine whose address has no subnet.
     pub(super) placeholder: &'static str,
 }
 
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_manual_has_the_same_commands() {
+    fn firewall_commands_match_those_in_the_manual() {
         let manual = include_str!("../../../../../docs/requirements.md");
         let ports = [(6443, "tcp"), (2380, "tcp"), (10250, "tcp"), (8472, "udp")];
         let source = Source {

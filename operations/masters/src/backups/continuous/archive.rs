@@ -19,12 +19,13 @@ use super::names::{SNAPSHOTS, SegmentName, SnapshotName, Timeline, sortable};
 use crate::backups::{Bucket, SPARE_BYTES, save, status};
 
 const SUBFOLDER: &str = "continuous";
-/// For all requests to a bucket but the transfer of a snapshot. It leaves time to try again before compaction.
+/// The timeout of all requests to a bucket except the transfer of a snapshot. It leaves time to retry before compaction.
 const TIMEOUT: Duration = Duration::from_secs(90);
-/// A segment is sent again on a new connection after this, plus its time on a slow link.
+/// The timeout of the first attempt to upload a segment, in addition to its transfer time on a slow link. After it, the segment is sent
+/// again on a new connection.
 const FIRST_ATTEMPT: Duration = Duration::from_secs(4);
 const SLOW_BYTES_PER_SECOND: u64 = 50_000;
-/// A draft that nobody has written to for this long was left by a crash.
+/// The time without writes after which a draft file counts as left behind by a crash.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
 #[derive(Clone)]
@@ -43,7 +44,7 @@ impl fmt::Display for Archive {
 }
 
 impl Archive {
-    /// In the order of history.
+    /// Returns the archive's snapshots in the order of the store's history.
     pub(super) async fn snapshots(&self) -> Result<Vec<SnapshotName>, Error> {
         let names = self.list(SNAPSHOTS, "0").await?;
         let mut all: Vec<_> = names
@@ -71,7 +72,7 @@ impl Archive {
         Ok(all)
     }
 
-    /// May leave out the names up to `offset`.
+    /// Lists the file names in a folder of the archive. Names up to `offset` may be left out.
     async fn list(&self, folder: &str, offset: &str) -> Result<Vec<String>, Error> {
         match self {
             Self::Bucket(bucket) => {
@@ -150,7 +151,7 @@ impl Archive {
         written.map_err(storage)
     }
 
-    /// Returns a file whose checksums were verified. That is `download` if the archive is a bucket.
+    /// Returns the path of a snapshot file whose checksums were verified. If the archive is a bucket, the snapshot is saved as `download`.
     pub(super) async fn fetch_snapshot(
         &self,
         name: &SnapshotName,
@@ -185,7 +186,8 @@ fn below(path: &str) -> String {
     format!("{SUBFOLDER}/{path}")
 }
 
-/// The folder may be on a network, and slow. There is no timeout, because each further attempt would block another thread.
+/// Runs `work` on a path of the archive in a blocking thread, since the folder may be on a network, and slow. There is no timeout, because
+/// each further attempt would block another thread.
 async fn on_disk<T: Send + 'static>(
     root: &Path,
     path: &str,

@@ -1,4 +1,4 @@
-//! Collects the store's changes into segments, and uploads one at a time. What waits meanwhile stays in the store's history.
+//! Collects the store's changes into segments, and uploads one at a time. Changes that wait meanwhile stay in the store's history.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -16,25 +16,25 @@ use super::segment::{Change, Segment};
 use super::{Backup, Error, HOUSEKEEPING, INTERVAL};
 use crate::{heartbeat, versions, witness};
 
-/// Holds the [`Position`] of an idle leader.
+/// The key in the store that holds the [`Position`] of an idle leader.
 pub const IDLE_KEY: Bytes = Bytes::from_static(b"/xebec/backup");
 const LEASES: &str = "/registry/leases/";
-/// A segment with so many bytes of keys and values is uploaded at once.
+/// The size of keys and values, in bytes, at which a segment is uploaded at once.
 const FULL_BYTES: usize = 4 << 20;
 /// The time to live of a lease that has ended before its segment was made.
 const ENDED_LEASE_SECONDS: i64 = 60;
 /// How long a master that stops waits for its last uploads.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long it waits for a leader to tell the leases' times to live. The other masters may be stopping too.
+/// How long a stopping master waits for a leader to report the leases' times to live. The other masters may be stopping too.
 const FLUSH_LEASES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The end of a timeline.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Position {
-    /// The revision of the last change in the archive, and its time.
+    /// The revision of the last change in the archive.
     pub uploaded: i64,
     pub time: Timestamp,
-    /// Up to this revision nothing else needs an upload.
+    /// The revision up to which no further change needs an upload.
     pub seen: i64,
 }
 
@@ -98,7 +98,7 @@ impl Backup {
         }
     }
 
-    /// Uploads what was waiting when [`Self::run`] was dropped, and what has been applied since. It needs no quorum.
+    /// Uploads the changes that were pending when [`Self::run`] was dropped, and those that have been applied since. It needs no quorum.
     pub async fn flush(&self) {
         let end = self.end.lock().take();
         let Some((timeline, position)) = end else {
@@ -125,7 +125,8 @@ impl Backup {
         Ok(())
     }
 
-    /// If this fails or is dropped, the remaining leases count as ended.
+    /// Adds to a segment the times to live of the leases that its changes name. If this fails or is dropped, the remaining leases count as
+    /// ended.
     async fn add_leases(&self, segment: &mut Segment) -> Result<(), Error> {
         for change in segment.changes.iter().filter(|change| change.lease != 0) {
             segment.leases.insert(change.lease, ENDED_LEASE_SECONDS);
@@ -162,7 +163,7 @@ impl Backup {
         Ok(Position::at_segment(&name))
     }
 
-    /// Returns when a segment is due, or at the revision `last`. None if nothing up to there needs an upload.
+    /// Collects changes until a segment is due, or until the revision `last`. Returns `None` if nothing up to there needs an upload.
     async fn collect(
         &self,
         watcher: &mut Watcher,

@@ -1,4 +1,4 @@
-//! A leader's start: it continues the last timeline if it can prove that nothing is missing, or begins the next.
+//! The start of a leader's backup: it continues the last timeline if it can prove that nothing is missing, or else begins a new one.
 
 use std::convert::Infallible;
 
@@ -88,7 +88,7 @@ impl Backup {
         }
     }
 
-    /// Where the timeline of `newest` ends, if the store's history continues it.
+    /// Returns the position at which the timeline of `newest` ends, if the store's history continues it.
     async fn resume(
         &self,
         newest: &SnapshotName,
@@ -128,7 +128,8 @@ impl Backup {
         }
     }
 
-    /// A machine that was reverted to an image uses revisions a second time, for other changes.
+    /// Returns whether a segment's last change is also in the store's history. A machine that was reverted to an image uses revisions a
+    /// second time, for other changes.
     async fn is_in_history(&self, name: &SegmentName) -> Result<bool, Error> {
         let segment = Segment::unpack(name, &self.archive.read(&name.path()).await?);
         let Some(last) = segment.ok().and_then(|mut segment| segment.changes.pop()) else {

@@ -1,4 +1,4 @@
-//! Reads an archive: the periods that it covers, and the state at one moment. It never returns another moment than was asked for.
+//! Reads an archive: the periods that it covers, and the state at one moment. It never returns a moment other than the requested one.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -35,7 +35,7 @@ pub struct Moment {
     leases: BTreeMap<i64, i64>,
     revision: i64,
     time: Timestamp,
-    /// Why newer snapshots could not be used.
+    /// The errors for which newer snapshots could not be used.
     pub warnings: Vec<Error>,
 }
 
@@ -173,7 +173,7 @@ impl Moment {
     }
 }
 
-/// The snapshots that a restore can start from, the best first. They are of the last timeline that had begun at the target.
+/// Returns the snapshots that a restore can start from, the best first. They belong to the last timeline that had begun at the target.
 fn starts(all: &[SnapshotName], target: Target) -> Vec<&SnapshotName> {
     let mut starts: Vec<_> = all
         .iter()
@@ -200,7 +200,7 @@ pub struct Window {
     pub ends_at_gap: bool,
 }
 
-/// Found by the names of the files: only a restore verifies their content.
+/// Returns the periods that the archive can restore, going by the names of its files. Only a restore verifies their content.
 pub async fn windows(archive: &Archive) -> Result<Vec<Window>, Error> {
     let mut windows = Vec::new();
     let all = archive.snapshots().await?;

@@ -22,7 +22,7 @@ impl fmt::Display for Timeline {
     }
 }
 
-/// Ordered by history, whatever the clocks showed.
+/// The name of a snapshot in the archive. Names sort by the store's history, regardless of what the clocks showed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SnapshotName {
     pub timeline: Timeline,
@@ -64,7 +64,7 @@ pub struct SegmentName {
     pub timeline: Timeline,
     pub upto: i64,
     pub after: i64,
-    /// The time of its last change.
+    /// The time of the segment's last change.
     pub time: Timestamp,
 }
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "camelCase")]
 pub struct Status {
     pub location: String,
-    /// For how long a change has been waiting for its upload. Only the leader reports it.
+    /// How long the oldest pending change has been waiting for its upload. Only the leader reports it.
     pub lag_seconds: Option<f64>,
 }
 
@@ -27,7 +27,7 @@ pub struct Progress {
 struct State {
     is_active: bool,
     waiting_since: Option<Instant>,
-    /// Segments cannot be restored before their timeline has a snapshot.
+    /// The time since which the timeline has had no snapshot. Its segments cannot be restored until it has one.
     without_snapshot_since: Option<Instant>,
 }
 
@@ -66,7 +66,7 @@ impl Progress {
         }
     }
 
-    /// Shows the metrics as long as the result lives.
+    /// Exports the backup's metrics as long as the returned collector lives.
     #[rustfmt::skip]
     pub fn show(self: Arc<Self>) -> Collector {
         Component::Store.collect(move |page| {

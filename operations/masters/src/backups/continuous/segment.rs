@@ -21,7 +21,7 @@ pub struct Segment {
     format: u32,
     #[prost(string, tag = "2")]
     path: String,
-    /// Whole revisions, in order.
+    /// The segment's changes, as whole revisions in order.
     #[prost(message, repeated, tag = "3")]
     pub changes: Vec<Change>,
     /// The time to live, in seconds, of each lease of the store that a change names.

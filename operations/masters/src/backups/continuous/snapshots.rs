@@ -14,7 +14,7 @@ use super::changes::Position;
 use super::names::{SnapshotName, Timeline, reach};
 use super::{Backup, Error, HOUSEKEEPING, INTERVAL};
 
-/// Bounds the segments that a restore reads, and what one damaged segment costs.
+/// The maximum time between two snapshots. It bounds the segments that a restore reads, and what one damaged segment costs.
 const LONGEST_PERIOD: Duration = Duration::from_secs(6 * 3600);
 /// Masters' clocks may differ by this much.
 const CLOCK_SKEW: Duration = Duration::from_secs(5);
@@ -38,7 +38,7 @@ impl Backup {
         Ok((name, stream))
     }
 
-    /// A restore tells a master from a copy by these names and addresses.
+    /// Returns a checksum of the members' names and addresses, by which a restore tells a master from a copy.
     fn members(&self) -> u32 {
         let mut sum = flate2::Crc::new();
         for member in self.store.status().members {
@@ -47,7 +47,8 @@ impl Backup {
         sum.sum()
     }
 
-    /// Returns if the archive has lost the newest snapshot. Other failures do not hold up the segments.
+    /// Takes a snapshot whenever one is due. It returns only if the archive has lost the newest snapshot; other failures do not block the
+    /// segments.
     pub(super) async fn keep_snapshots(
         &self,
         mut newest: SnapshotName,
@@ -119,7 +120,8 @@ impl Backup {
         Ok(name)
     }
 
-    /// Snapshots go last, so that the next round finds what an interrupted one has left.
+    /// Deletes the segments and snapshots that are beyond the retention. Snapshots are deleted last, so that the next round finds what an
+    /// interrupted round has left.
     async fn prune(&self, all: &[SnapshotName], now: Timestamp) -> Result<(), Error> {
         let times: Vec<_> = all.iter().map(|name| name.time).collect();
         let (old, kept) = all.split_at(expired(&times, now, self.retention));
@@ -145,7 +147,7 @@ impl Backup {
     }
 }
 
-/// How many of the first snapshots no moment within the retention needs.
+/// Returns how many of the oldest snapshots are not needed to restore any moment within the retention.
 ///
 /// The retention counts back from the snapshot before the newest, so one jump of the clock deletes nothing.
 fn expired(times: &[Timestamp], now: Timestamp, retention: Duration) -> usize {
@@ -169,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retention_keeps_the_start_of_its_first_moment_whatever_the_clock() {
+    fn retention_keeps_the_snapshot_for_its_oldest_moment_despite_clock_jumps() {
         let at = |second: &i64| Timestamp::from_second(*second).unwrap();
         for (times, now, expect) in [
             (&[100][..], 900, 0),

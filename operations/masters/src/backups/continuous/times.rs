@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use raft_store::Store;
 
 const RESOLUTION: Duration = Duration::from_millis(20);
-/// More than the ten minutes between compactions.
+/// The maximum number of revision times that are kept, which covers more than the ten minutes between compactions.
 const MAX_SAMPLES: usize = 1 << 16;
 
 pub struct Times {
@@ -28,7 +28,7 @@ impl Times {
         }
     }
 
-    /// Rounded up to the milliseconds that the archive stores.
+    /// Returns the current time, rounded up to the milliseconds that the archive stores.
     pub fn now(&self) -> Timestamp {
         Timestamp::from_millisecond((self.clock)().as_millisecond() + 1).unwrap_or(Timestamp::MAX)
     }

@@ -1,4 +1,4 @@
-//! Which starts and commands change the settings.
+//! Tests of which starts and commands change the cluster's settings.
 
 use super::*;
 
@@ -99,7 +99,7 @@ fn a_copy_has_no_addresses_until_it_is_promoted() {
 }
 
 #[test]
-fn a_wrong_command_changes_nothing() {
+fn invalid_settings_command_changes_nothing() {
     for (set, unset, expected) in [
         ("cluster-domain=a", "", "not a setting that can be changed"),
         ("", "vip", "these are: api-vip, "),

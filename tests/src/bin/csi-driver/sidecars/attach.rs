@@ -1,4 +1,4 @@
-//! As external-attacher: carries out VolumeAttachments.
+//! The equivalent of external-attacher: it executes VolumeAttachments.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use xebec_proto::csi::{ControllerPublishVolumeRequest, ControllerUnpublishVolume
 
 use super::{Sidecars, capability, merge, merge_status, set_finalizer};
 
-/// On an attachment: how the driver names the node, which may be gone when the volume is detached.
+/// The annotation on an attachment that holds the driver's id for the node, because the Node may be gone when the volume is detached.
 const NODE_ID: &str = "csi.alpha.kubernetes.io/node-id";
 
 pub async fn settle(attachment: Arc<VolumeAttachment>, sidecars: Arc<Sidecars>) -> Result<()> {

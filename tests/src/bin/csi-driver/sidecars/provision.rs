@@ -1,4 +1,4 @@
-//! As external-provisioner: makes the volumes of claims, and deletes them after their claims.
+//! The equivalent of external-provisioner: it creates the volumes of claims, and deletes them after their claims.
 
 use std::sync::Arc;
 
@@ -71,7 +71,7 @@ pub async fn make(claim: Arc<PersistentVolumeClaim>, sidecars: Arc<Sidecars>) ->
     }
 }
 
-/// The snapshot or claim that the new volume begins with.
+/// Returns the snapshot or claim from which a claim's new volume is populated.
 async fn source(
     claim: &PersistentVolumeClaim,
     sidecars: &Sidecars,

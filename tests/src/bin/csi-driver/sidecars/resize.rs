@@ -1,4 +1,4 @@
-//! As external-resizer: lets volumes grow when their claims ask for more, and leaves the file system to the node.
+//! The equivalent of external-resizer: it expands volumes when their claims request more, and leaves the file system to the node.
 
 use std::sync::Arc;
 

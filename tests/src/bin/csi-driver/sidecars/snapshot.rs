@@ -1,4 +1,4 @@
-//! As external-snapshotter: takes, binds and deletes snapshots.
+//! The equivalent of external-snapshotter: it takes, binds and deletes snapshots.
 
 use std::sync::Arc;
 

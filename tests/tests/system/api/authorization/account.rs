@@ -1,7 +1,7 @@
-//! Requests as somebody: an admin who acts as users whose groups are their permissions.
+//! Sends requests as test accounts: an admin impersonates users whose groups are their permissions.
 //!
-//! A right is a group of its own: `get:pods/status` is bound to a role with just that verb on just that resource, in the
-//! whole cluster; `get:pods/status@a` is the same in the namespace `a`. An account is a list of permissions.
+//! Each permission is a group of its own: `get:pods/status` is bound to a role with just that verb on just that resource, in the whole
+//! cluster; `get:pods/status@a` is the same in the namespace `a`. An account is a list of permissions.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use tests::{messages_of, over_websocket};
 
 use super::routes::{NAMESPACES, Part};
 
-/// What two busy cores may take for a response.
+/// The timeout for a response on two busy cores.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A response, whatever it is.
+/// A response with any status code.
 #[derive(Debug)]
 pub struct Reply {
     pub code: u16,
@@ -29,7 +29,7 @@ impl Reply {
         serde_json::from_str(&self.text).unwrap_or_default()
     }
 
-    /// Whether the authorizer refused this verb on this part.
+    /// Returns whether the response shows that the authorizer denied `verb` on the resource or subresource `part`.
     pub fn denies(&self, verb: &str, part: &Part) -> bool {
         let words = format!(
             "cannot {verb} resource \\\"{}\\\" in API group",
@@ -38,8 +38,11 @@ impl Reply {
         self.code == 403 && self.text.contains(&words)
     }
 
+    /// Returns the response's body.
+    ///
     /// # Errors
-    /// Unless the request went through.
+    ///
+    /// The request did not succeed.
     pub fn ok(self) -> Result<Value> {
         ensure!(
             (200..300).contains(&self.code),
@@ -51,7 +54,7 @@ impl Reply {
     }
 }
 
-/// Who asks.
+/// The identity with which a request is sent.
 #[derive(Clone, Debug, Default)]
 pub struct Account {
     user: String,
@@ -68,7 +71,7 @@ impl Account {
         }
     }
 
-    /// Somebody with these permissions and no others.
+    /// Creates an account with these permissions and no others.
     pub fn with(permissions: impl IntoIterator<Item = String>) -> Self {
         Self {
             user: "somebody".to_owned(),
@@ -85,7 +88,7 @@ impl Account {
     }
 }
 
-/// The media types that a response may have.
+/// Returns the `Accept` header for the response format `form`.
 fn accepted(form: &str) -> &'static str {
     match form {
         "protobuf" => "application/vnd.kubernetes.protobuf,application/json",
@@ -109,8 +112,8 @@ impl Api {
         self.ask(&Account::default(), method, path, body).await
     }
 
-    /// `method` is that of HTTP; behind a blank a patch names its form (`PATCH apply`), a read that of its response
-    /// (`GET protobuf`).
+    /// Sends a request as `account`. `method` is the HTTP method, optionally followed by a space and the patch type (`PATCH apply`) or, for
+    /// a read, the response format (`GET protobuf`).
     pub async fn ask(
         &self,
         account: &Account,
@@ -160,7 +163,7 @@ impl Api {
         response.with_context(what)?.with_context(what)
     }
 
-    /// Makes the roles behind a part's permissions, for the whole cluster and for the first namespace.
+    /// Creates the roles for the permissions on the resource or subresource `part`, for the whole cluster and for the first namespace.
     pub async fn grant(&self, part: &Part, verbs: &[&str]) -> Result<()> {
         const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
         for verb in verbs {

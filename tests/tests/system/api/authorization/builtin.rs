@@ -1,5 +1,5 @@
-//! Accounts that every cluster has without anybody giving them permissions: what they may do is written down in `builtin.txt`,
-//! and all else that discovery lists is refused.
+//! The accounts that every cluster has without any grant. What they may do is listed in `builtin.txt`, and everything else that discovery
+//! lists must be denied.
 
 use std::collections::BTreeMap;
 
@@ -78,7 +78,7 @@ pub async fn accounts_of_every_cluster(api: &Api, resources: &[Resource]) -> Res
     Ok(())
 }
 
-/// The parts and verbs that the authorizer lets an account use on objects that it has nothing to do with.
+/// Returns the resources, subresources and verbs that the authorizer allows an account on objects that are unrelated to it.
 async fn allowed_to(
     api: &Api,
     account: &Account,

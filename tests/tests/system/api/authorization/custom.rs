@@ -1,4 +1,4 @@
-//! Custom resources among the others: permissions, namespaces and subresources hold for them as for built-in kinds.
+//! Adds custom resources to the authorization tests: permissions, namespaces and subresources must work for them as for built-in kinds.
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ const GROUP: &str = "authorization.example.com";
 /// How long CRDs may take to be served.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Kind, plural, scope.
+/// The kind, plural and scope of each custom resource in the test.
 const KINDS: [(&str, &str, &str); 2] = [
     ("Gadget", "gadgets", "Namespaced"),
     ("Gizmo", "gizmos", "Cluster"),
 ];
 
-/// Defines a kind of each scope, in two versions and with all subresources.
+/// Creates a CRD of each scope, in two versions and with all subresources.
 pub async fn define(api: &Api) -> Result<()> {
     for (kind, plural, scope) in KINDS {
         let versions = [("v1", true), ("v1beta1", false)].map(|(name, storage)| {

@@ -12,7 +12,8 @@ const ROUTES: &str = "/apis/history.xebec.io/v1/namespaces/tenant";
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/tenant";
 const NAMESPACE: &str = "/api/v1/namespaces/tenant";
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// A group of the first word's name has the permission in the namespace. Reading needs the first two, and an undo four.
+/// The test's permissions, each as a user group, an API group, a resource and a verb. The user group has that permission in the namespace.
+/// Reading the history needs the first two, and an undo the first four.
 const PERMISSIONS: [[&str; 4]; 5] = [
     ["history", "history.xebec.io", "changes", "list"],
     ["read", "", "configmaps", "get"],
@@ -65,7 +66,7 @@ async fn change(api: &Api, namespace: &str) -> Result<String> {
         .to_owned())
 }
 
-/// In a cluster of its own, because no namespace can be deleted among the other routes' examples.
+/// This test runs in a cluster of its own, because no namespace can be deleted while the other routes' example objects exist.
 #[tokio::test]
 async fn history_and_undo_need_all_their_permissions() -> Result<()> {
     let cluster = Cluster::control_plane()?;
@@ -124,7 +125,8 @@ async fn history_and_undo_need_all_their_permissions() -> Result<()> {
     an_owner_stays_inside(api, &own, &foreign).await
 }
 
-/// All permissions in a namespace reach neither its predecessor, nor other namespaces, nor the cluster, and purge nothing.
+/// Checks that full permissions in a namespace give no access to an earlier namespace of the same name, to other namespaces or to the
+/// cluster, and allow no purge.
 async fn an_owner_stays_inside(api: &Api, own: &str, foreign: &str) -> Result<()> {
     api.admin("DELETE", NAMESPACE, Value::Null).await?.ok()?;
     create_namespace(api).await?;

@@ -1,5 +1,5 @@
-//! Every route without credentials and through the authorization webhook. OIDC, the token file and the token webhook take turns, so
-//! that each meets every resource.
+//! Tests every route without credentials and through the authorization webhook. OIDC, the token file and the token webhook take turns, so
+//! that each is tested with every resource.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,7 +28,7 @@ pub fn flags(provider: &IdentityProvider) -> Result<[String; 5]> {
     ])
 }
 
-/// `outside` has no client certificate.
+/// Checks that each login method gets exactly its user's permissions. `outside` is a client without a client certificate.
 pub async fn every_login_has_its_permissions_and_no_more(
     admin: &Api,
     outside: &Api,

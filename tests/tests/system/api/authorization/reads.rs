@@ -1,4 +1,4 @@
-//! Whoever may read one namespace is shown all of its objects and none of another's, in every way of reading.
+//! Tests that a user who may read one namespace sees all of its objects and none of another namespace's, in every way of reading.
 
 use anyhow::{Result, ensure};
 use futures::{TryStreamExt, stream};

@@ -1,4 +1,4 @@
-//! What discovery lists, the requests that can be made of it, and an object of every kind.
+//! The resources that discovery lists, the requests that can be made for them, and an example object of every kind.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::CONCURRENCY;
 use super::account::Api;
 
-/// Names of which some begin with others, as people choose them.
+/// The test's namespaces. Some names are prefixes of others, as happens in practice.
 pub const NAMESPACES: [&str; 3] = ["a", "a-b", "ab"];
 /// Verbs that RBAC knows for resources.
 pub const VERBS: [&str; 8] = [
@@ -22,7 +22,7 @@ pub const VERBS: [&str; 8] = [
     "delete",
     "deletecollection",
 ];
-/// The name of the objects that are there, where their kind lets it be chosen.
+/// The name of the existing example objects, for kinds that allow any name.
 const HELD: &str = "held";
 
 /// A resource or one of its subresources.
@@ -30,12 +30,12 @@ const HELD: &str = "held";
 pub struct Part {
     pub group: String,
     pub plural: String,
-    /// Empty for the resource itself.
+    /// The name of the subresource, or empty for the resource itself.
     pub subresource: String,
 }
 
 impl Part {
-    /// `pods`, `pods/status`.
+    /// Returns the name that RBAC uses, such as `pods` or `pods/status`.
     pub fn path(&self) -> String {
         match self.subresource.as_str() {
             "" => self.plural.clone(),
@@ -43,7 +43,7 @@ impl Part {
         }
     }
 
-    /// The group that holds the right to a verb.
+    /// Returns the name of the group that has the permission for `verb` on this resource or subresource.
     pub fn permission(&self, verb: &str) -> String {
         format!("{verb}:{}.{}", self.path(), self.group)
     }
@@ -58,7 +58,7 @@ pub struct Resource {
     pub plural: String,
     pub namespaced: bool,
     pub verbs: Vec<String>,
-    /// With their verbs.
+    /// The name of each subresource, with its verbs.
     pub subresources: Vec<(String, Vec<String>)>,
 }
 
@@ -71,7 +71,7 @@ impl Resource {
         }
     }
 
-    /// The resource, then its subresources.
+    /// Returns the resource itself, followed by its subresources.
     pub fn parts(&self) -> Vec<Part> {
         let subresources = self.subresources.iter().map(|(name, _)| name.as_str());
         std::iter::once("")
@@ -80,7 +80,7 @@ impl Resource {
             .collect()
     }
 
-    /// Whether its objects are kept, so that they can be read.
+    /// Returns whether the resource's objects are stored, so that they can be read.
     pub fn is_stored(&self) -> bool {
         self.verbs.iter().any(|verb| verb == "list") && self.verbs.iter().any(|v| v == "create")
     }
@@ -92,12 +92,12 @@ impl Resource {
         }
     }
 
-    /// The collection; an empty namespace is all of them.
+    /// Returns the path of the resource's collection. An empty `namespace` means all namespaces.
     pub fn collection(&self, namespace: &str) -> String {
         self.below(&self.root(), namespace)
     }
 
-    /// The collection on the path that only watches.
+    /// Returns the watch-only path of the resource's collection.
     pub fn watched(&self, namespace: &str) -> String {
         self.below(&format!("{}/watch", self.root()), namespace)
     }
@@ -168,7 +168,7 @@ pub async fn discover(api: &Api) -> Result<Vec<Resource>> {
     Ok(found)
 }
 
-/// An object of every stored kind, in every namespace; and the permissions to all parts.
+/// The test fixture: an object of every stored kind in every namespace, and the permissions for all resources and subresources.
 pub struct Fixture(BTreeMap<(String, String), String>);
 
 impl Fixture {

@@ -1,5 +1,5 @@
-//! Every request needs exactly the right that upstream asks for: with it alone it is let through, with all others of the
-//! same resource it is not, and a right in one namespace is none in the next.
+//! Tests that every request needs exactly the permission that upstream requires. That permission alone is enough, all other permissions on
+//! the same resource together are not, and a permission in one namespace does not apply in another.
 
 use anyhow::{Result, ensure};
 use futures::{TryStreamExt, stream};
@@ -9,10 +9,10 @@ use super::CONCURRENCY;
 use super::account::{Account, Api};
 use super::routes::{Fixture, NAMESPACES, Part, Resource, VERBS};
 
-/// Lets a watch end at once: the authorizer is asked before the revision is read.
+/// A query that makes a watch end at once. It works because the authorizer is asked before the revision is parsed.
 const ENDS: &str = "resourceVersion=none";
 
-/// One way to ask for something, and the verb that it needs.
+/// One form of request, and the verb that it needs.
 #[derive(Clone, Debug)]
 pub struct Form {
     pub method: &'static str,
@@ -21,7 +21,8 @@ pub struct Form {
     pub part: Part,
 }
 
-/// All requests that can be made of a resource in a namespace; an empty one is all namespaces, where the path knows no names.
+/// Returns all requests that can be made for a resource in a namespace. An empty `namespace` means all namespaces, where paths have no
+/// object names.
 pub fn forms(resource: &Resource, namespace: &str, name: &str) -> Vec<Form> {
     let part = resource.part("");
     let all = resource.collection(namespace);

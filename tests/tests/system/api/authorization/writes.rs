@@ -1,4 +1,4 @@
-//! What a write may change: its part of an object and no other, and nothing that is not there.
+//! Tests that a write changes only its own part of an object, and creates no object that does not exist.
 
 use anyhow::{Result, ensure};
 use futures::{TryStreamExt, stream};
@@ -8,7 +8,7 @@ use super::CONCURRENCY;
 use super::account::{Account, Api};
 use super::routes::{Fixture, NAMESPACES, Part, Resource};
 
-/// What a subresource may change, as the beginnings of JSON pointers. One that is not here may change nothing.
+/// The JSON pointer prefixes that each subresource may change. A subresource that is not listed may change nothing.
 const MAY_CHANGE: &[(&str, &[&str])] = &[
     ("approval", &["/status/conditions", "/metadata"]),
     ("ephemeralcontainers", &["/spec/ephemeralContainers"]),
@@ -18,10 +18,10 @@ const MAY_CHANGE: &[(&str, &[&str])] = &[
     ("status", &["/status", "/metadata"]),
 ];
 
-/// Streams to what runs behind an object: nothing of the object is in them.
+/// The subresources that stream to what runs behind an object, and contain none of the object's fields.
 const STREAMS: [&str; 1] = ["proxy"];
 
-/// What somebody who may write one part would put into another.
+/// Returns the values, by JSON pointer, that a user who may write one part of an object might try to plant in another part.
 fn planted() -> Vec<(&'static str, Value)> {
     vec![
         ("/metadata/labels/planted", json!("x")),
@@ -49,7 +49,7 @@ fn account(part: &Part, verbs: &[&str]) -> Account {
     Account::with(verbs.iter().map(|verb| part.permission(verb)))
 }
 
-/// Neither an update, nor a patch, nor any subresource makes an object for somebody who may not create it.
+/// Checks that no update, patch or subresource creates an object for a user who may not create it.
 pub async fn nothing_is_made_without_create(api: &Api, resources: &[Resource]) -> Result<()> {
     let stored = resources.iter().filter(|resource| resource.is_stored());
     stream::iter(stored.map(Ok))
@@ -88,7 +88,7 @@ pub async fn nothing_is_made_without_create(api: &Api, resources: &[Resource]) -
         .await
 }
 
-/// Each value of what a part shows is changed alone, and read again.
+/// Checks that a write to a subresource changes only its own part. Each value that the subresource shows is changed alone, and read back.
 pub async fn subresources_change_their_part(
     api: &Api,
     resources: &[Resource],
@@ -197,7 +197,7 @@ fn may_change(part: &Part, pointer: &str) -> bool {
     row.is_some_and(|(_, beginnings)| beginnings.iter().any(|b| pointer.starts_with(b)))
 }
 
-/// Another value for every text, number and truth value.
+/// Collects the JSON pointer of every string, number and boolean in `value`, each with a different value to write there.
 fn leaves(at: &str, value: &Value, found: &mut Vec<(String, Value)>) {
     let other = match value {
         Value::Object(fields) => {
@@ -221,7 +221,7 @@ fn leaves(at: &str, value: &Value, found: &mut Vec<(String, Value)>) {
     found.push((at.to_owned(), other));
 }
 
-/// Puts a value where the pointer leads, with the objects on the way; not into lists that are shorter.
+/// Sets the value at `pointer`, creating the objects on the way. It does not extend lists that are too short.
 fn set(object: &mut Value, pointer: &str, value: Value) -> bool {
     let mut place = object;
     for name in pointer.split('/').skip(1) {

@@ -1,4 +1,4 @@
-//! A master joins a cluster without anonymous requests, and `xebec status` says in what the two differ.
+//! Tests that a master joins a cluster without anonymous requests, and that `xebec status` shows how the two masters' settings differ.
 
 use std::process::Command;
 
@@ -8,7 +8,7 @@ use tests::{IdentityProvider, binary, contains, eventually, free_port, run, toke
 use super::{WAIT_TIMEOUT, start};
 
 #[test]
-fn masters_that_differ_say_so() -> Result<()> {
+fn status_reports_masters_whose_login_settings_differ() -> Result<()> {
     let files = [IdentityProvider::start()?, IdentityProvider::start()?];
     let first = start(&[
         format!("--store-peer-port={}", free_port()?),

@@ -1,4 +1,4 @@
-//! A wrong flag or file ends the start with the field and the fix.
+//! Tests that an invalid login flag or file fails the start with an error that names the field and the fix.
 
 use std::process::Command;
 
@@ -9,7 +9,7 @@ const AUTHENTICATION: &str = "--authentication-config=file";
 const AUTHORIZATION: &str = "--authorization-config=file";
 const ADMISSION: &str = "--admission-control-config-file=file";
 
-/// Flags, the file without its kind and version, and a part of the error.
+/// The test cases: the flags, the configuration file without its kind and version, and a part of the expected error.
 #[rustfmt::skip]
 const CASES: [(&str, &str, &str); 26] = [
     ("--oidc-groups-claim=groups", "", "--oidc-issuer-url"),
@@ -41,7 +41,7 @@ const CASES: [(&str, &str, &str); 26] = [
 ];
 
 #[test]
-fn mistakes_are_named() -> Result<()> {
+fn invalid_login_settings_fail_the_start_with_a_clear_error() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let ca = rcgen::generate_simple_self_signed(["ca".to_owned()])?
         .cert

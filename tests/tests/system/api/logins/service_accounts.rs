@@ -23,7 +23,7 @@ fn request(cluster: &Cluster, spec: Value) -> Result<String> {
         .into())
 }
 
-/// With these flags, for this start only.
+/// Restarts the server with these flags, for this start only.
 fn restart(cluster: &mut Cluster, flags: &[String]) -> Result<()> {
     cluster.stop()?;
     cluster.arguments.extend_from_slice(flags);

@@ -7,7 +7,7 @@ use tests::{IdentityProvider, contains, eventually};
 use super::{WAIT_TIMEOUT, equal, rejected, shows, start, whoami};
 
 #[test]
-fn webhooks_of_flags_are_asked_once_and_show_their_outage() -> Result<()> {
+fn auth_webhook_responses_are_cached_and_an_outage_is_reported() -> Result<()> {
     let hooks = IdentityProvider::start()?;
     let cluster = start(&[
         format!(
@@ -71,7 +71,7 @@ fn webhooks_of_flags_are_asked_once_and_show_their_outage() -> Result<()> {
 }
 
 #[test]
-fn a_webhook_that_fails_closed_spares_the_administrator() -> Result<()> {
+fn authorization_webhook_that_fails_closed_does_not_lock_out_the_administrator() -> Result<()> {
     let hooks = IdentityProvider::start()?;
     hooks.set_down(true);
     let cluster = start(&[hooks.authorization_config("true")?])?;
@@ -90,7 +90,7 @@ fn a_webhook_that_fails_closed_spares_the_administrator() -> Result<()> {
 }
 
 #[test]
-fn admission_is_configured_and_audit_events_outlast_an_outage() -> Result<()> {
+fn admission_is_configurable_and_audit_events_survive_a_webhook_outage() -> Result<()> {
     let hooks = IdentityProvider::start()?;
     let plugins = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AdmissionConfiguration", "plugins": [
         {"name": "ImagePolicyWebhook", "configuration": {"imagePolicy": {"kubeConfigFile": hooks.kubeconfig("images")?}}},

@@ -1,4 +1,4 @@
-//! Who writes conditions, and who changes them again.
+//! The owners of conditions: the code that writes each condition and updates it again.
 
 /// Every file that writes conditions, the types that it writes, and when they change.
 pub const CONDITIONS: &[(&str, &[&str], &str)] = &[

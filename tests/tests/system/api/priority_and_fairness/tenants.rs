@@ -1,7 +1,8 @@
-//! One tenant floods, stalls or sends costly objects. A node, a rollout and a tenant of the same priority level go on.
+//! Tests that a node, a rollout and a tenant of the same priority level keep working while one tenant floods, stalls or sends expensive
+//! objects.
 //!
-//! No wait is timed. Stalled requests outnumber the seats and are seen to hold none; beside a flood, the measure is how many of
-//! its requests overtake another's.
+//! No wait is timed. Stalled requests outnumber the seats, and are seen to hold none. During a flood, the measure is how many of its
+//! requests overtake another client's.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -29,7 +30,7 @@ const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const FLOW: &str = r#"{flow_schema="service-accounts",priority_level="workload-low"}"#;
-/// Requests that the noisy tenant has under way: many times the server's seats.
+/// The number of concurrent requests of the noisy tenant, which is many times the server's seats.
 const CROWD: usize = 150;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -82,7 +83,7 @@ async fn stalled_requests_hold_no_seat() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn others_overtake_a_flood_of_cheap_or_costly_writes() -> Result<()> {
+async fn other_clients_overtake_a_flood_of_cheap_or_expensive_writes() -> Result<()> {
     let server = Server::start().await?;
     let numbers = json!({
         "type": "array", "maxItems": 300, "items": {"type": "integer"},
@@ -120,7 +121,7 @@ fn widget(version: &str, spec: Value) -> Value {
     json!({"apiVersion": format!("example.com/{version}"), "kind": "Widget", "metadata": {"generateName": "w"}, "spec": spec})
 }
 
-/// One with ten seats.
+/// An API server with ten seats.
 struct Server {
     client: Client,
     _cluster: Cluster,
@@ -193,7 +194,8 @@ impl Server {
         .await
     }
 
-    /// The noisy tenant creates on so many connections without pause, until the tasks are dropped. Counts what was created.
+    /// Makes the noisy tenant create objects on `size` connections without pause, until the returned tasks are dropped. Also returns the
+    /// counter of created objects.
     async fn crowd(
         &self,
         size: usize,
@@ -219,8 +221,8 @@ impl Server {
         Ok((tasks, served))
     }
 
-    /// Returns how far `served` grows during a heartbeat or another tenant's write: for each the least of its attempts, since a busy
-    /// machine only adds to it.
+    /// Returns how much the flood's counter `served` grows during a heartbeat or another tenant's write. For each it takes the minimum over
+    /// several attempts, because a busy machine only increases the number.
     async fn others_go_on(&self, name: &str, served: &AtomicUsize) -> Result<usize> {
         let labels = json!({"app": name});
         let deployment = json!({"metadata": {"name": name}, "spec": {"replicas": 3, "selector": {"matchLabels": labels}, "template": {

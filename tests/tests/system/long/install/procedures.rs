@@ -17,7 +17,7 @@ const BACKUPS: &str = "docs/backups.md";
 const RECOVERY: &str = "docs/disaster-recovery.md";
 const INSTALL: &str = "xebec install server --disable-agent --skip-checks";
 
-/// Follows the pages.
+/// Runs the manual's procedures, as an operator would.
 struct Operator {
     master: String,
     token: String,
@@ -146,7 +146,7 @@ fn change_cas(operator: &mut Operator, first: &FreshMachine, second: &FreshMachi
     Ok(())
 }
 
-/// On the machine that was lost, which has nothing of the cluster.
+/// Restores the cluster on the machine that was lost, which has none of the cluster's data.
 fn restore_elsewhere(
     operator: &mut Operator,
     [first, second, new]: &[FreshMachine; 3],
@@ -171,7 +171,7 @@ fn restore_elsewhere(
     voters(new, 1)
 }
 
-/// The machine is as new, and its cluster was not told.
+/// Resets the machine to a fresh state without telling its cluster.
 fn lose(machine: &FreshMachine) -> Result<()> {
     machine
         .run("systemctl stop xebec-server; xebec uninstall --purge")

@@ -8,7 +8,8 @@ use crate::packages::Packages;
 
 const INSTALL: &str = "rpm --install xebec-*.rpm";
 
-/// The machine has the dependencies from another package manager; an empty package tells rpm so.
+/// A script that installs an empty package to tell rpm that the dependencies are present. The machine has them from another package
+/// manager.
 const DECLARE_DEPENDENCIES: &str = r"
 {
     printf '%s\n' 'Name: machine' 'Version: 1' 'Release: 1' 'Summary: -' 'License: -' 'BuildArch: noarch' 'Provides: containerd = 1.6'

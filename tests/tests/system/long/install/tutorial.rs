@@ -47,7 +47,7 @@ fn leader(status: &str) -> Result<usize> {
 }
 
 #[test]
-fn the_tutorial_keeps_a_volume_through_a_killed_leader() -> Result<()> {
+fn tutorial_keeps_a_volume_when_the_leader_is_killed() -> Result<()> {
     let Some(conda) = from_conda() else {
         tests::skip::because("helm is not installed");
         return Ok(());

@@ -65,7 +65,7 @@ pub fn there_and_back(
         .try_for_each(|machine| machine.run("ip route delete default").map(drop))
 }
 
-/// A version that is too far, and one that does not start.
+/// Checks upgrades that must fail: to a version that is too far away, and to one that does not start.
 fn doubts([first, second, node]: [&FreshMachine; 3]) -> Result<()> {
     let upgrade_to = |version| {
         first.fail(&format!(

@@ -6,10 +6,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tests::{Cluster, Kubectl, contains, eventually};
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// A Deployment that uses twice what it asks for, all the time, and a pod with an init container that has failed once.
+/// A manifest with a Deployment that constantly uses twice its resource request, and a pod with an init container that has failed once.
 const PODS: &str = r#"
 apiVersion: apps/v1
 kind: Deployment
@@ -52,7 +52,7 @@ spec:
 "#;
 
 #[test]
-fn a_busy_deployment_grows_and_top_shows_it() -> Result<()> {
+fn busy_deployment_is_scaled_up_and_kubectl_top_shows_its_usage() -> Result<()> {
     let cluster = Cluster::with_node_and(&["--horizontal-pod-autoscaler-sync-period=2s"])?;
     let kubectl = cluster.kubectl()?;
     kubectl.run_with("apply -f -", PODS)?;
@@ -109,7 +109,7 @@ fn top(kubectl: &Kubectl) -> Result<()> {
     contains(&kubectl.run("get podmetrics")?, "WINDOW")
 }
 
-/// What Prometheus reads of the node: each series once, and those that dashboards are made of.
+/// Checks the node's metrics pages that Prometheus scrapes: each series appears once, and the series that dashboards use are present.
 fn pages(kubectl: &Kubectl) -> Result<()> {
     let page = |path: &str| kubectl.run(&format!("get --raw /api/v1/nodes/node-1/proxy/{path}"));
     for path in [

@@ -7,7 +7,7 @@ use crate::store::etcdctl_load::failed_lines;
 
 const ALL: [usize; 3] = [0, 1, 2];
 
-/// etcd's own small load, 150 puts per second for a minute: which of its lines say that it failed.
+/// Runs etcd's own small load, 150 puts per second for a minute, and returns the output lines that report a failure.
 fn failures(ctl: &Etcdctl) -> Result<Vec<String>> {
     let arguments = "--command-timeout=20s check perf --load=s --auto-compact --auto-defrag";
     let output = ctl.run(arguments, "")?;
@@ -19,8 +19,8 @@ fn failures(ctl: &Etcdctl) -> Result<Vec<String>> {
     Ok(failed)
 }
 
-/// Every line must say PASS. The slowest request and the deviation are a matter of the machine's disk, too: where one of them
-/// fails, etcd 3.5 must fail on the same machine right afterwards.
+/// Checks that every line of `check perf` says PASS. The slowest request and the deviation also depend on the machine's disk, so if one of
+/// them fails, etcd 3.5 must fail on the same machine right afterwards.
 fn passes(ctl: &Etcdctl, etcd: impl FnOnce() -> Result<Vec<String>>) -> Result<()> {
     let failed = failures(ctl)?;
     let is_of_disk = |line: &String| !line.contains("Throughput");
@@ -33,7 +33,7 @@ fn passes(ctl: &Etcdctl, etcd: impl FnOnce() -> Result<Vec<String>>) -> Result<(
 }
 
 #[test]
-fn check_perf() -> Result<()> {
+fn etcdctl_check_perf_passes_on_one_member() -> Result<()> {
     let store = StoreProcess::start(Program::Xebec, &[])?;
     passes(&Etcdctl::all(&store)?[1], || {
         let etcd = StoreProcess::start(Program::Etcd35, &[])?;
@@ -42,7 +42,7 @@ fn check_perf() -> Result<()> {
 }
 
 #[test]
-fn check_perf_of_three_members() -> Result<()> {
+fn etcdctl_check_perf_passes_on_three_members() -> Result<()> {
     let cluster = StoreCluster::found(&[])?;
     passes(&cluster.ctls(&ALL)?[1], || {
         let etcd = StoreCluster::found_of(Program::Etcd35, &[])?;

@@ -1,5 +1,5 @@
-//! The rules of kube-prometheus are silent on a healthy cluster, and name what dies. Needs root, a machine that is not overloaded,
-//! and that project's `manifests` folder as `kube-prometheus` among the outside data.
+//! Tests that the rules of kube-prometheus are silent on a healthy cluster, and name the components that die. Needs root, a machine that is
+//! not overloaded, and that project's `manifests` folder as `kube-prometheus` in the external test data.
 
 use anyhow::Result;
 
@@ -8,7 +8,7 @@ use crate::monitoring::prometheus::{Prometheus, documents, installed, items};
 use crate::monitoring::{OF_LOAD, lines, shipped};
 
 #[test]
-fn its_alerts_are_right() -> Result<()> {
+fn kube_prometheus_alerts_fire_only_for_real_failures() -> Result<()> {
     let Some(folder) = tests::skip::outside_data("kube-prometheus") else {
         return Ok(());
     };

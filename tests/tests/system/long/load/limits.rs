@@ -1,5 +1,5 @@
-//! Nobody's request takes the server down or holds up the others: every kind of small request that could become large work,
-//! against one server, with a clock and an eye on its memory.
+//! Tests that no request takes the server down or blocks other clients. It sends every kind of small request that could cause a lot of work
+//! to one server, and measures latency and memory.
 
 mod kinds;
 mod measure;
@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use crate::raw_client::Client;
 
-/// How long the neighbour is watched without load.
+/// How long the other client's latency is measured without load.
 const UNLOADED: Duration = Duration::from_secs(2);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -49,9 +49,9 @@ async fn no_request_takes_the_server_down_or_holds_up_others() -> Result<()> {
     Ok(())
 }
 
-/// Who only holds connections takes no file from the store, which could not go on without.
+/// A client that only holds connections open must not use up the file descriptors that the store needs to keep running.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn idle_connections_leave_files_to_the_store() -> Result<()> {
+async fn idle_connections_leave_file_descriptors_for_the_store() -> Result<()> {
     const FILES: u32 = 1024;
     let cluster = Cluster::with_open_files(FILES)?;
     let client = Client::of(&cluster).await?;
@@ -72,7 +72,7 @@ async fn idle_connections_leave_files_to_the_store() -> Result<()> {
     .await
 }
 
-/// One with something to ask for.
+/// A server that holds objects for the test's requests.
 struct Server {
     client: Client,
     pid: u32,

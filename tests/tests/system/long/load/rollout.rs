@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use tests::{binary, contains};
 
 #[test]
-fn a_rolling_update_outlives_the_leading_master() -> Result<()> {
+fn rolling_update_survives_the_loss_of_the_leading_master() -> Result<()> {
     let program = binary()?.with_file_name("chaos");
     ensure!(program.is_file(), "{} is not built", program.display());
     let directory = tempfile::tempdir()?;

@@ -9,7 +9,7 @@ use tests::{SLOW_FSYNC, binary, built, run};
 const STEP: &str = "2";
 
 #[test]
-fn members_with_slow_disks_refuse_nothing_and_lose_nothing() -> Result<()> {
+fn members_with_slow_disks_reject_no_request_and_lose_no_write() -> Result<()> {
     let xebec = binary()?;
     let (chaos, shim) = (built("chaos")?, built(SLOW_FSYNC)?);
     let directory = tempfile::tempdir()?;

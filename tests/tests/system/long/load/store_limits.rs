@@ -1,4 +1,4 @@
-//! More connections than the store may have open files: they wait, and the store goes on.
+//! Tests more connections than the store may have open files: the connections wait, and the store keeps working.
 
 use std::net::TcpStream;
 use std::process::Command;
@@ -8,15 +8,16 @@ use anyhow::{Context, Result, ensure};
 use etcd_client::Client;
 use tests::{Process, binary, eventually_async, free_port};
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const SOFT: u64 = 256;
 const HARD: u64 = 640;
-/// More than the half that connections may have; those that wait do so in the listener's queue, which is short.
+/// The number of idle connections. It exceeds the half of the file descriptors that connections may use; the excess waits in the listener's
+/// queue, which is short.
 const IDLE: u64 = 400;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn idle_connections_leave_the_store_its_files() -> Result<()> {
+async fn idle_connections_leave_the_store_enough_file_descriptors() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let port = free_port()?;
     let url = format!("http://127.0.0.1:{port}");

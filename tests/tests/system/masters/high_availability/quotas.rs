@@ -1,4 +1,4 @@
-//! Fifty programs create at once, at all three masters, under a quota of ten.
+//! Tests fifty clients that create objects concurrently on all three masters, under a quota of ten.
 
 use anyhow::{Context, Result, ensure};
 use futures::future::join_all;

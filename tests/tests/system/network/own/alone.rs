@@ -1,10 +1,10 @@
-//! Each built-in part is replaced alone, and all others go on working.
+//! Tests that each built-in network component can be replaced on its own while all others keep working.
 
 use serde_json::Value;
 
 use super::*;
 
-/// What the pod `web` may send: to the cluster CIDR, which includes DNS.
+/// The egress policy of the pod `web`, which may send only to the cluster CIDR. That includes DNS.
 const EGRESS: &str = "
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -43,7 +43,7 @@ impl Cluster {
         })
     }
 
-    /// Pod network, proxy, DNS, host ports, load balancer and policies.
+    /// Checks the pod network, the service proxy, DNS, host ports, the load balancer and, if `has_policies` is set, NetworkPolicies.
     fn works(&self, has_policies: bool) -> Result<()> {
         let (host, kubectl) = (&self.node.host, &self.kubectl);
         self.serves(&format!("{}:8081", host.address))?;
@@ -85,7 +85,7 @@ fn upstream() -> Option<std::path::PathBuf> {
 }
 
 #[test]
-fn the_proxy_by_kube_proxy_and_then_the_dns_by_coredns() -> Result<()> {
+fn proxy_can_be_replaced_by_kube_proxy_and_then_dns_by_coredns() -> Result<()> {
     let Some(programs) = upstream() else {
         return Ok(());
     };
@@ -126,16 +126,17 @@ fn the_proxy_by_kube_proxy_and_then_the_dns_by_coredns() -> Result<()> {
 }
 
 #[test]
-fn the_pod_network_by_the_reference_plugins() -> Result<()> {
+fn pod_network_can_be_replaced_by_the_reference_cni_plugins() -> Result<()> {
     let cluster = Cluster::start(&["--network-backend=none"])?;
     std::fs::create_dir_all("/etc/cni/net.d")?;
     install_cni()?;
     cluster.works(true)
 }
 
-/// Upstream has no program for either: the test writes the status as a cloud's controller does.
+/// Upstream has no replacement program for policies or the load balancer, so the test writes the Service's status as a cloud's controller
+/// does.
 #[test]
-fn the_policies_and_then_the_load_balancer() -> Result<()> {
+fn network_policies_and_then_the_load_balancer_can_be_turned_off() -> Result<()> {
     let mut cluster = Cluster::start(&["--disable-network-policy"])?;
     cluster.works(false)?;
     cluster.restart_with("--disable=servicelb")?;

@@ -9,7 +9,7 @@ use tests::{Cluster, Kubectl, contains, run};
 use super::{create_pod, health, running, unpacked, until, write_script};
 
 const IMAGE: &str = "xebec-example:1";
-/// In the names of containerd 2, which the agent translates for earlier ones.
+/// A valid drop-in file with the plugin names of containerd 2, which the agent translates for earlier versions.
 const GOOD: &str = r#"version = 3
 [plugins."io.containerd.cri.v1.runtime".containerd.runtimes.second]
 runtime_type = "io.containerd.runc.v2"
@@ -97,7 +97,7 @@ fn drop_ins(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
     )
 }
 
-/// containerd 2 maps the users; with an earlier one the pod says that it cannot start.
+/// Checks user namespaces: containerd 2 maps the users, and with an earlier version the pod reports that it cannot start.
 fn user_namespaces(kubectl: &Kubectl) -> Result<()> {
     create_pod(kubectl, "users", IMAGE, json!({"hostUsers": false}))?;
     let node =

@@ -10,7 +10,7 @@ use tests::{Certificates, Cluster, Process, contains, eventually, free_port, run
 use super::{WAIT_TIMEOUT, create_pod, ctr, running, unpacked, until, write_script};
 
 const PASSWORD: &str = "open-sesame";
-/// bcrypt of the password.
+/// The registry's htpasswd entry, with the bcrypt hash of the password.
 const HTPASSWD: &str = "me:$2b$04$XfuOF1AoQMmIOWtA/jnoAeJE0ar0onciaBHKEFvgSDPsoU4wK6Hnm";
 const EXAMPLE: &str = "docker.io/library/xebec-example:1";
 
@@ -76,7 +76,7 @@ fn start_registry(at: &Path, port: u16) -> Result<Process> {
     Process::start(&mut command, &at.join("registry.log"))
 }
 
-/// Returns the flags that name them.
+/// Writes the node's registry configuration files, and returns the flags that name them.
 fn write_node_files(at: &Path, port: u16) -> Result<Vec<String>> {
     let ca = Certificates::write(at)?.path("ca.crt");
     let registries = format!(

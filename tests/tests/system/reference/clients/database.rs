@@ -30,7 +30,8 @@ pub fn writer(address: Ipv4Addr) -> Request {
     })
 }
 
-/// A row that was read once counts as committed from then on. A loss is reported once.
+/// Compares the `rows` that were read with the `committed` rows. A row that was read once counts as committed from then on, and each loss
+/// is reported once.
 fn compare(committed: &mut BTreeSet<u64>, rows: BTreeSet<u64>) -> Response {
     let lost = committed.difference(&rows).count();
     *committed = rows;

@@ -11,7 +11,7 @@ use super::{RESPONSE_TIMEOUT, Request, Response};
 const ECHO_PORT: u16 = 30007;
 const STICKY_PORT: u16 = 30008;
 const LOOKUP_PORT: u16 = 30053;
-/// A datagram may be lost, so it is sent this many times.
+/// The number of times that a datagram is sent, because it may be lost.
 const DATAGRAMS: u32 = 3;
 
 fn connect(address: Ipv4Addr, port: u16) -> Result<BufReader<TcpStream>> {
@@ -27,7 +27,7 @@ fn ask(stream: &mut BufReader<TcpStream>) -> Result<Response> {
     Ok(Response::ServedOn(line.trim().to_owned()))
 }
 
-/// One connection, which is opened again only after a failure.
+/// Returns a request that uses one long-lived connection, which is reopened only after a failure.
 pub fn connection(address: Ipv4Addr) -> Request {
     let mut open = None;
     Box::new(move || {
@@ -38,12 +38,12 @@ pub fn connection(address: Ipv4Addr) -> Request {
     })
 }
 
-/// A new connection for each request, to a Service with session affinity.
+/// Returns a request that opens a new connection each time, to a Service with session affinity.
 pub fn session(address: Ipv4Addr) -> Request {
     Box::new(move || ask(&mut connect(address, STICKY_PORT)?))
 }
 
-/// Datagrams from one port.
+/// Returns a request that sends datagrams from one fixed port.
 pub fn flow(address: Ipv4Addr) -> Result<Request> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     socket.connect((address, ECHO_PORT))?;

@@ -1,4 +1,5 @@
-//! Counts in a ConfigMap and watches it. A watch that breaks is resumed, and must still show every acknowledged write.
+//! A client that increments a counter in a ConfigMap and watches it. A watch that breaks is resumed, and must still show every acknowledged
+//! write.
 
 use std::collections::VecDeque;
 
@@ -18,11 +19,12 @@ type Events = BoxStream<'static, kube::Result<WatchEvent<ConfigMap>>>;
 
 struct Watcher {
     kubeconfig: Kubeconfig,
-    /// Dropped after a failure, since the connection may lead to a master that has lost the virtual IP.
+    /// The open API client and watch. They are dropped after a failure, because the connection may lead to a master that has lost the
+    /// virtual IP.
     open: Option<(Api<ConfigMap>, Events)>,
     resource_version: String,
     count: u64,
-    /// Acknowledged, and not yet seen in the watch.
+    /// The counter values that were acknowledged and not yet seen in the watch.
     expected: VecDeque<u64>,
 }
 
@@ -82,7 +84,7 @@ impl Watcher {
     }
 }
 
-/// Returns the first acknowledged write that this event has overtaken.
+/// Records a watch event with the value `count`, and returns the first acknowledged write that the watch has skipped, if any.
 fn see(expected: &mut VecDeque<u64>, count: u64) -> Option<u64> {
     let missed = expected.front().copied().filter(|first| *first < count);
     expected.retain(|later| *later > count);

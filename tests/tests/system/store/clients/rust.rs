@@ -24,7 +24,7 @@ async fn connect(cluster: &StoreCluster, members: &[usize]) -> Result<Client> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcd_client_of_rust() -> Result<()> {
+async fn rust_etcd_client_works_against_three_members() -> Result<()> {
     let cluster = StoreCluster::found(&[])?;
     let mut client = connect(&cluster, &[0, 1, 2]).await?;
     keys(&mut client).await?;
@@ -277,7 +277,7 @@ async fn maintenance(client: &mut Client) -> Result<()> {
     Ok(())
 }
 
-/// Leadership is transferred, a learner comes and goes.
+/// Checks that leadership can be transferred, and that a learner can be added and removed.
 async fn members(cluster: &StoreCluster) -> Result<()> {
     let leader = cluster.leader(&[0, 1, 2])?;
     let next = (leader + 1) % 3;

@@ -1,4 +1,4 @@
-//! All cases, by file; and short forms of the requests that most of them make.
+//! All comparison cases, by file, and shorthands for the requests that most of them make.
 
 mod auth;
 mod cluster;
@@ -27,7 +27,7 @@ use super::session::Case;
 pub use members::CASES as MEMBERS;
 pub use promises::CASES as PROMISES;
 
-/// Every case that asks one member; those that compact come last, since they take history from the others.
+/// Returns every case that queries a single member. Cases that compact come last, because they remove history that the others need.
 pub fn all() -> impl Iterator<Item = &'static Case> {
     [
         range::CASES,
@@ -59,7 +59,7 @@ pub fn get(key: &'static str) -> pb::RangeRequest {
     }
 }
 
-/// Keys from `key` up to `end`.
+/// Returns a range request for the keys from `key` up to `end`.
 pub fn span(key: &'static str, end: &'static str) -> pb::RangeRequest {
     pb::RangeRequest {
         key: key.into(),

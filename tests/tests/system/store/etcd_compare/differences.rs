@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, ensure};
 use tests::repository;
 
-/// What a version ends with where the difference is one of three members.
+/// The suffix of an etcd version in a listed difference that applies to a cluster of three members.
 pub const OF_THREE: &str = " of three";
 
-/// Pairs of a case's name and an etcd's, each to be met once.
+/// The listed differences, as pairs of a case's name and an etcd version. Each must occur exactly once.
 pub struct Differences {
     listed: BTreeSet<(String, String)>,
 }
@@ -20,7 +20,7 @@ impl Differences {
         Self::parse(&text)
     }
 
-    /// Rows look like `| \`range::limit\` | 3.4, 3.5 | reason |`.
+    /// Parses the listed differences from table rows such as `` | `range::limit` | 3.4, 3.5 | reason | ``.
     fn parse(text: &str) -> Result<Self> {
         let mut listed = BTreeSet::new();
         for row in text.lines().filter(|line| line.starts_with("| `")) {
@@ -36,12 +36,13 @@ impl Differences {
         Ok(Self { listed })
     }
 
-    /// Whether it is listed; each is taken once.
+    /// Returns whether a difference is listed for this case and etcd version, and removes it from the list.
     pub fn take(&mut self, case: &str, version: &str) -> bool {
         self.listed.remove(&(case.to_owned(), version.to_owned()))
     }
 
-    /// Rows of an etcd of one or of three members whose case or version does not exist.
+    /// Returns a finding for each remaining listed difference, whose case or version does not exist. `of_three` selects the rows for three
+    /// members or for one.
     pub fn unknown(self, of_three: bool) -> impl Iterator<Item = String> {
         let asked = move |(_, version): &(String, String)| version.ends_with(OF_THREE) == of_three;
         self.listed

@@ -24,7 +24,7 @@ pub async fn send(port: u16, method: &str, path: &str, body: &str) -> Result<Rep
     send_with(port, method, path, "", body).await
 }
 
-/// The same with further lines in its head.
+/// Sends a request like [`send`], with additional header lines.
 pub async fn send_with(
     port: u16,
     method: &str,

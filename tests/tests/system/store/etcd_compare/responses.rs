@@ -1,7 +1,7 @@
-//! What `xebec store` itself answers where it answers other than etcd: one file per case below `responses/`, so that a listed
-//! difference is no place where any response passes.
+//! The expected responses of `xebec store` where it differs from etcd: one file per case in `responses/`, so that a listed difference does
+//! not let just any response pass.
 //!
-//! `UPDATE_EXPECT=1` rewrites the files; what changed is then seen in the diff.
+//! `UPDATE_EXPECT=1` rewrites the files, and the diff then shows what changed.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -20,7 +20,7 @@ pub struct ExpectedResponses {
 }
 
 impl ExpectedResponses {
-    /// Those of the test that asks so: `alone`, `followers` or `members`.
+    /// Loads the expected responses of the test `asked`, which is `alone`, `followers` or `members`.
     pub fn of(asked: &str) -> Result<Self> {
         let folder = repository().join("tests/tests/system/store/etcd_compare/responses");
         let folder = folder.join(asked);
@@ -37,7 +37,7 @@ impl ExpectedResponses {
         })
     }
 
-    /// Compares what was answered in a case that is listed; what to complain of.
+    /// Compares the trace of a case that has a listed difference with its expected file, and returns a finding if they differ.
     pub fn check(&mut self, case: &str, trace: &[String]) -> Result<Option<String>> {
         let name = format!("{}.txt", case.replace("::", "."));
         self.left.remove(&name);
@@ -64,7 +64,7 @@ impl ExpectedResponses {
         )))
     }
 
-    /// Complaints of files whose case is no difference (any more).
+    /// Returns a finding for each file whose case is not, or no longer, a listed difference.
     pub fn unknown(self) -> impl Iterator<Item = String> {
         self.left.into_iter().map(move |name| {
             let file = self.folder.join(name);

@@ -1,6 +1,6 @@
-//! One case's connection to one store, and the trace of what was answered, made comparable.
+//! One case's connection to one store, and the trace of its responses, normalized for comparison.
 //!
-//! Revisions become relative to the start of the case; ids and terms, which must differ, become a word.
+//! Revisions become relative to the start of the case. Ids and terms, which must differ, are replaced by a placeholder.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -23,10 +23,10 @@ use xebec_proto::grpc_health_v1::health_client::HealthClient;
 use xebec_proto::v3electionpb::election_client::ElectionClient;
 use xebec_proto::v3lockpb::lock_client::LockClient;
 
-/// Responses of the size of a large request must come through.
+/// The maximum message size, which must admit responses as large as a large request.
 const MAX_MESSAGE: usize = 64 * 1024 * 1024;
 
-/// What takes longer is a difference; etcd itself gives up after seven seconds.
+/// The timeout after which a missing response counts as a difference. etcd itself gives up after seven seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A row of a file's list of cases.
@@ -65,7 +65,7 @@ impl Session {
         })
     }
 
-    /// The same for a case that begins now.
+    /// Connects to the member at `port` for a case that begins now.
     pub async fn open(port: u16, case: &str) -> Result<Self> {
         let mut session = Self::at(port).await?;
         let request = pb::RangeRequest {
@@ -77,7 +77,7 @@ impl Session {
         Ok(session)
     }
 
-    /// Asks another member from now on, which may be starting.
+    /// Sends further requests to the member at `port`, which may still be starting.
     pub async fn turn_to(&mut self, port: u16) -> Result<()> {
         let connected =
             eventually_async("it takes connections", RESPONSE_TIMEOUT, || connect(port));
@@ -133,12 +133,12 @@ impl Session {
         ElectionClient::new(self.channel.clone())
     }
 
-    /// Adds a line to what is compared.
+    /// Adds a line to the trace that is compared.
     pub fn note(&mut self, line: impl Into<String>) {
         self.lines.push(line.into());
     }
 
-    /// Adds a message to what is compared, and returns it.
+    /// Adds a message to the trace that is compared, and returns it.
     pub fn message<T: Serialize>(&mut self, what: &str, message: T) -> Result<T> {
         let mut value = serde_json::to_value(&message)?;
         comparable(&mut value, self.base);
@@ -146,7 +146,7 @@ impl Session {
         Ok(message)
     }
 
-    /// Adds a response or the error to what is compared; an error is no failure of the case.
+    /// Adds a response or its error to the trace that is compared. An error does not fail the case.
     pub fn record<T: Serialize>(
         &mut self,
         what: &str,
@@ -192,7 +192,7 @@ impl Session {
         self.record("txn", response)
     }
 
-    /// Waits until a change of members is behind: etcd leaves one unanswered that meets an earlier one under way.
+    /// Waits until a membership change has finished, because etcd does not answer a change that overlaps an earlier one.
     pub async fn settle(&self) -> Result<()> {
         let request = pb::PutRequest {
             key: "settled".into(),
@@ -217,7 +217,7 @@ async fn connect(port: u16) -> Result<Channel> {
     Ok(endpoint.timeout(RESPONSE_TIMEOUT).connect().await?)
 }
 
-/// Replaces what must differ between servers.
+/// Normalizes the values that necessarily differ between servers.
 pub fn comparable(value: &mut Value, base: i64) {
     match value {
         Value::Object(fields) => {
@@ -242,7 +242,7 @@ pub fn comparable(value: &mut Value, base: i64) {
     }
 }
 
-/// Takes ids and ports from members, and puts them in an order.
+/// Removes the ids and ports from a list of members, and sorts it.
 fn unnamed(value: &mut Value) {
     match value {
         Value::Array(members) => {
@@ -273,7 +273,7 @@ fn relative(value: &mut Value, base: i64) {
     }
 }
 
-/// Where two traces part, in words.
+/// Describes the first difference between two traces.
 pub fn first_difference(ours: &[String], theirs: &[String]) -> String {
     let longest = ours.len().max(theirs.len());
     let mut text = String::new();

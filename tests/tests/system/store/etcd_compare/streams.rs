@@ -10,7 +10,7 @@ use super::cases::{get, watch_of};
 use super::session::Session;
 use super::watching::WatchStream;
 
-/// Calls on another connection, while which a call that need not wait would have been answered.
+/// The number of calls that are made on another connection meanwhile. A call that need not wait would have been answered during that time.
 const CALLS_MEANWHILE: usize = 50;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

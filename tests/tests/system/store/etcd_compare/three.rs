@@ -1,5 +1,5 @@
-//! The same cases with three members of etcd 3.5 and of `xebec store`: asked through followers, and those that change who
-//! is a member.
+//! Runs the comparison cases with three members of etcd 3.5 and of `xebec store`: through followers, and with the cases that change the
+//! membership.
 
 use std::time::Duration;
 
@@ -15,13 +15,13 @@ use super::{CASE_TIMEOUT, ENDED, FLAGS, cases, trace};
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The member that is made to lead.
 const LEADER: usize = 0;
-/// Cases after which the member that was asked is gone: removed, or an etcd that has panicked.
+/// The cases after which the queried member is gone, because it was removed or is an etcd that has panicked.
 const FATAL: &[&str] = &[
     "cluster::remove_the_only_member",
     "range::unknown_sort",
     "txn::bad_operations",
 ];
-/// A case that an election fell into is gone through again, so many times at most.
+/// The maximum number of runs of a case that an election interrupts.
 const TRIES: usize = 3;
 
 /// A case that may end, start and remove members.
@@ -39,7 +39,7 @@ async fn status(cluster: &StoreCluster, at: usize) -> Result<pb::StatusResponse>
     Ok(status.into_inner())
 }
 
-/// Has the first member lead; the term it does so in.
+/// Makes the first member the leader, and returns its term.
 pub async fn lead(cluster: &StoreCluster) -> Result<u64> {
     eventually_async("the first member leads", WAIT_TIMEOUT, async || {
         let own = status(cluster, LEADER).await?;
@@ -59,7 +59,7 @@ pub async fn lead(cluster: &StoreCluster) -> Result<u64> {
     .await
 }
 
-/// Waits until etcd takes changes of members: it wants all connected for some seconds first.
+/// Waits until etcd accepts membership changes, for which it requires all members to have been connected for some seconds.
 pub async fn healthy(session: &Session) -> Result<()> {
     let list = pb::MemberListRequest::default();
     let members = session.cluster().member_list(list).await?.into_inner();
@@ -77,7 +77,7 @@ pub async fn healthy(session: &Session) -> Result<()> {
     .await
 }
 
-/// One case at a follower of each; again if an election came between.
+/// Runs one case against a follower of each cluster, and repeats it if an election interrupts it.
 async fn at_followers(
     case: &Case,
     clusters: &[StoreCluster],
@@ -95,7 +95,7 @@ async fn at_followers(
     anyhow::bail!("{}: members elect all the time", case.name)
 }
 
-/// All that change the members, one after the other, on one cluster.
+/// Runs all cases that change the membership, in order, on one cluster.
 async fn changes(program: Program) -> Result<Vec<Vec<String>>> {
     let mut cluster = StoreCluster::found_of(program, FLAGS)?;
     let mut traces = Vec::new();
@@ -120,7 +120,7 @@ async fn changes(program: Program) -> Result<Vec<Vec<String>>> {
     Ok(traces)
 }
 
-/// What to complain of when a case was gone through by both.
+/// Returns the findings to report for a case that has run on both etcd and `xebec store`.
 fn compare_case(
     case: &str,
     traces: [&[String]; 2],
@@ -150,7 +150,7 @@ fn compare_case(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn followers_respond_like_etcds() -> Result<()> {
+async fn followers_respond_like_the_followers_of_etcd() -> Result<()> {
     let only = std::env::var("XEBEC_COMPARE").unwrap_or_default();
     let mut differences = Differences::read()?;
     let mut responses = ExpectedResponses::of("followers")?;
@@ -177,7 +177,7 @@ async fn followers_respond_like_etcds() -> Result<()> {
     Ok(())
 }
 
-/// What to complain of when both went through the changes of members.
+/// Returns the findings to report for the membership changes that have run on both etcd and `xebec store`.
 fn compare_changes(ours: &[Vec<String>], theirs: &[Vec<String>]) -> Result<Vec<String>> {
     let mut differences = Differences::read()?;
     let mut responses = ExpectedResponses::of("members")?;
@@ -199,7 +199,7 @@ fn compare_changes(ours: &[Vec<String>], theirs: &[Vec<String>]) -> Result<Vec<S
 /// On a busy machine etcd now and then drops a change, or elects in the middle of one. So etcd gets several runs, and the
 /// store only one: its responses must agree with one whole run of etcd.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn members_change_as_those_of_etcd() -> Result<()> {
+async fn membership_changes_respond_as_in_etcd() -> Result<()> {
     let ours = tokio::spawn(changes(Program::Xebec));
     let mut first = Some(tokio::spawn(changes(Program::Etcd35)).await?);
     let ours = ours.await??;

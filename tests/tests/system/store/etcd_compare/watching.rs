@@ -1,4 +1,4 @@
-//! A watch stream of a case: what it receives is recorded; batches are joined, since how they are cut is a matter of time.
+//! A case's watch stream, whose responses are recorded. Batches are joined, because how events are split into them depends on timing.
 
 use std::time::Duration;
 
@@ -22,12 +22,12 @@ pub struct WatchStream {
 }
 
 impl WatchStream {
-    /// Opens a stream with its first request: a server may not answer before it.
+    /// Opens a stream with its first request, because a server may not respond before it has one.
     pub async fn open(session: &Session, first: pb::WatchCreateRequest) -> Result<Self> {
         Self::open_with(session, first, |_| {}).await
     }
 
-    /// The same for a client that wants no stream without a leader.
+    /// Opens a stream like [`Self::open`], for a client that requires a leader.
     pub async fn open_led(session: &Session, first: pb::WatchCreateRequest) -> Result<Self> {
         let wants_leader = |metadata: &mut MetadataMap| {
             metadata.insert("hasleader", MetadataValue::from_static("true"));
@@ -70,7 +70,7 @@ impl WatchStream {
         Ok(self.requests.send(request).await?)
     }
 
-    /// A request without a content.
+    /// Sends an empty watch request.
     pub async fn ask_nothing(&self) -> Result<()> {
         let request = pb::WatchRequest {
             request_union: None,
@@ -78,7 +78,7 @@ impl WatchStream {
         Ok(self.requests.send(request).await?)
     }
 
-    /// The next response, unrecorded.
+    /// Returns the next response without recording it.
     pub async fn response(&mut self) -> Result<pb::WatchResponse> {
         let next = tokio::time::timeout(WAIT_TIMEOUT, self.responses.next()).await;
         let next = next.context("no watch response")?;
@@ -104,7 +104,7 @@ impl WatchStream {
         session.message("watch", response)
     }
 
-    /// Records the next `count` events, however they are cut into responses, and checks what every cut must hold.
+    /// Records the next `count` events, however they are split into responses, and checks the invariants of every response.
     pub async fn events(&mut self, session: &mut Session, count: usize) -> Result<()> {
         let mut events = Vec::new();
         let mut last = 0;
@@ -133,7 +133,7 @@ impl WatchStream {
         Ok(())
     }
 
-    /// Records events until one with this value; what does not come before it does not come.
+    /// Records events up to the one with this `value`. An event that has not arrived before it will never arrive.
     pub async fn events_until(&mut self, session: &mut Session, value: &str) -> Result<()> {
         loop {
             for event in self.response().await?.events {

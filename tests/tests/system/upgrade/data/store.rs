@@ -10,7 +10,7 @@ use tests::{Etcdctl, Process, binary, eventually, free_port, released, run};
 use super::{WAIT_TIMEOUT, file, unpacked};
 
 #[test]
-fn a_store_of_0_1_and_its_snapshots_open_whole() -> Result<()> {
+fn store_data_and_snapshots_of_0_1_open_completely() -> Result<()> {
     let directory = data_of("3386ab4")?;
     has_all_keys(&directory.path().join("store"), "3386ab4", "")?;
     for name in ["store.snapshot", "store-etcdctl.snapshot"] {
@@ -26,7 +26,7 @@ fn a_store_of_0_1_and_its_snapshots_open_whole() -> Result<()> {
 }
 
 #[test]
-fn the_stores_of_0_3_and_0_4_open_whole_with_their_users() -> Result<()> {
+fn store_data_of_0_3_and_0_4_opens_completely_with_its_users() -> Result<()> {
     for release in ["118910e", "6a710e88"] {
         let directory = data_of(release)?;
         has_all_keys(
@@ -38,7 +38,7 @@ fn the_stores_of_0_3_and_0_4_open_whole_with_their_users() -> Result<()> {
     Ok(())
 }
 
-/// Each version in turn reads the large values of those before it, and adds one.
+/// Each version in turn reads the large values that the earlier versions wrote, and adds one.
 #[test]
 fn blob_files_survive_a_rollback_and_the_next_upgrade() -> Result<()> {
     let directory = tempfile::tempdir()?;

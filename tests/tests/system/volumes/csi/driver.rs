@@ -1,4 +1,5 @@
-//! The project's own CSI driver as a test sees it: started beside a cluster, made to fail, and asked what it has done.
+//! A test's handle on the project's own CSI driver: it starts the driver beside a cluster, injects faults, and reads what the driver has
+//! done.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -8,10 +9,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tests::{Kubectl, Process, contains, eventually, run};
 
-/// What a busy machine may take for one step.
+/// The timeout for one step on a busy machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 pub const NAME: &str = "disks.example";
-/// In the journal: the end of a plugin that hung.
+/// The journal entry for a plugin that was killed because it hung.
 const KILLED: &str = "killed while it hung";
 const PROGRAM: &str = env!("CARGO_BIN_EXE_csi-driver");
 
@@ -23,7 +24,7 @@ struct Plugin {
     process: Option<Process>,
 }
 
-/// Its plugins, its controller side, and its volumes, which all nodes share.
+/// The test's CSI driver: its node plugins, its controller side, and its volumes, which all nodes share.
 pub struct Driver {
     data: tempfile::TempDir,
     plugins: Vec<Plugin>,
@@ -35,7 +36,7 @@ fn socket(agent: &Path) -> PathBuf {
 }
 
 impl Driver {
-    /// Starts it for nodes, each given by name and data directory, and waits until they know it.
+    /// Starts the driver for `nodes`, each given by name and data directory, and waits until it has registered with them.
     pub fn start(kubectl: &Kubectl, nodes: &[(&str, &Path)]) -> Result<Self> {
         let definitions = concat!(
             include_str!("snapshots.yaml"),
@@ -76,7 +77,7 @@ impl Driver {
         Ok(driver)
     }
 
-    /// Starts plugins that have crashed, and restarts those that hang, as whoever watches over them would.
+    /// Restarts the plugins that have crashed or hang, as a supervisor would.
     pub fn tend(&mut self) -> Result<()> {
         let journal = self.journal();
         let hangs = journal.matches("told to hang").count() > journal.matches(KILLED).count();
@@ -119,7 +120,7 @@ impl Driver {
         waited.with_context(|| self.journal())
     }
 
-    /// Lets the next such call end so.
+    /// Makes the next `call` fail with the fault that `word` names.
     pub fn fault(&self, call: &str, word: &str) -> Result<()> {
         Ok(std::fs::write(
             self.data.path().join("faults").join(call),
@@ -127,7 +128,7 @@ impl Driver {
         )?)
     }
 
-    /// Faults that no call has met yet.
+    /// Returns the injected faults that no call has triggered yet.
     pub fn faults_left(&self) -> Result<Vec<String>> {
         let entries = std::fs::read_dir(self.data.path().join("faults"))?;
         let name = |entry: std::io::Result<std::fs::DirEntry>| {
@@ -136,7 +137,7 @@ impl Driver {
         entries.map(name).collect()
     }
 
-    /// Every call with its end.
+    /// Returns the driver's journal, which lists every call with its outcome.
     pub fn journal(&self) -> String {
         std::fs::read_to_string(self.data.path().join("journal")).unwrap_or_default()
     }
@@ -164,7 +165,7 @@ impl Driver {
             .collect())
     }
 
-    /// Nothing is left of any volume, here and in the cluster, and no call came when it must not.
+    /// Checks that nothing is left of any volume, on this machine or in the cluster, and that no call came out of order.
     pub fn is_clean(&self, kubectl: &Kubectl) -> Result<()> {
         let objects = kubectl.run("get pv,volumeattachments -o name")?;
         ensure!(objects.is_empty(), "left: {objects}");
@@ -187,7 +188,7 @@ impl Driver {
     }
 }
 
-/// What the agent keeps of the driver's volumes below its folder.
+/// Returns the folders that the agent still keeps for the driver's volumes.
 fn left_folders(agent: &Path) -> Result<Vec<String>> {
     let staged = format!("*/kubernetes.io/csi/{NAME}/*");
     let devices = "*/kubernetes.io/csi/volumeDevices/*/*";

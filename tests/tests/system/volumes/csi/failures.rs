@@ -1,5 +1,5 @@
-//! The driver fails, crashes or hangs in the middle of each call once, before and after the work: the volume comes and goes all
-//! the same, with its data, and nothing is left. And the agent is killed under volumes in use.
+//! Tests a driver that fails, crashes or hangs once in each call, before and after the work. The volume must still be created and deleted,
+//! keep its data, and leave nothing behind. Another test kills the agent while volumes are in use.
 
 use anyhow::{Context, Result, ensure};
 use tests::{Cluster, Kubectl, eventually};
@@ -28,12 +28,12 @@ const CALLS: [&str; 8] = [
     "DeleteVolume",
 ];
 
-/// The calls that let it grow meanwhile. The agent waits long before it asks again, so not every word gets its turn.
+/// The CSI calls that expand a volume. The agent waits a long time before it retries, so not every kind of fault is tried on them.
 const EXPANSION_CALLS: [&str; 2] = ["ControllerExpandVolume", "NodeExpandVolume"];
 const EXPANSION_FAULTS: [&str; 2] = ["fail-late", "crash"];
 
 #[test]
-fn a_volume_outlives_a_failure_of_every_call() -> Result<()> {
+fn volume_survives_a_failure_of_every_csi_call() -> Result<()> {
     let cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
     let mut driver = Driver::start(&kubectl, &[("node-1", cluster.data_dir())])?;

@@ -6,7 +6,7 @@ use tests::{Cluster, Kubectl, contains, eventually};
 use super::driver::{Driver, WAIT_TIMEOUT};
 use super::{claim, pod, run_pods, say};
 
-/// A raw device, and a volume that lives and dies with its pod.
+/// Pods with a raw block volume and with an ephemeral volume, which is created and deleted with its pod.
 const OTHERS: &str = r#"
 apiVersion: v1
 kind: Pod
@@ -45,7 +45,7 @@ spec: {volumeSnapshotClassName: disks, source: {persistentVolumeClaimName: data}
 ";
 
 #[test]
-fn a_volume_lives_from_its_claim_to_its_end() -> Result<()> {
+fn csi_volume_works_through_its_lifecycle_from_claim_to_deletion() -> Result<()> {
     let cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
     let mut driver = Driver::start(&kubectl, &[("node-1", cluster.data_dir())])?;
@@ -76,7 +76,7 @@ fn a_volume_lives_from_its_claim_to_its_end() -> Result<()> {
     })
 }
 
-/// What the driver learns of the pod, as its CSIDriver asks.
+/// Checks the pod information that the driver receives, as its CSIDriver requests.
 fn told(kubectl: &Kubectl) -> Result<()> {
     let told = say(kubectl, "inline", "cd /told && grep . *")?;
     for part in [
@@ -92,7 +92,7 @@ fn told(kubectl: &Kubectl) -> Result<()> {
     Ok(())
 }
 
-/// The claim asks for more, and has it while the pod runs on.
+/// Checks that a claim is expanded while its pod keeps running.
 fn grow(kubectl: &Kubectl, driver: &mut Driver) -> Result<()> {
     say(kubectl, "large", "echo kept > /data/file")?;
     crate::volumes::csi::grow(kubectl, driver, "large")?;
@@ -100,7 +100,7 @@ fn grow(kubectl: &Kubectl, driver: &mut Driver) -> Result<()> {
     Ok(())
 }
 
-/// A snapshot is what the volume was, a clone what it is.
+/// Checks that a snapshot holds the volume's earlier data, and a clone its current data.
 fn copies(kubectl: &Kubectl, driver: &mut Driver) -> Result<()> {
     kubectl.run_with("apply -f -", SNAPSHOT)?;
     driver.eventually("the snapshot is ready", || {

@@ -1,4 +1,4 @@
-//! Two nodes and one volume, which only one of them may have.
+//! Tests one volume on two nodes, only one of which may have it at a time.
 
 use anyhow::{Result, ensure};
 use tests::{Machine, Network, contains, eventually, ready_nodes, token};

@@ -37,7 +37,7 @@ fn is_mounted(disk: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Each pod has exactly one entry for its block volume: a link that a backup tool's pod can follow.
+/// Checks that each pod has exactly one entry for its block volume: a link that a backup tool's pod can follow.
 fn devices_are_linked() -> Result<()> {
     let script = "for pod in /var/lib/kubelet/pods/*; do set -- $pod/volumeDevices/*/*; test $# = 1; test -b $1; \
         readlink $1 | grep ^/var/lib/kubelet/plugins/; done";
@@ -84,7 +84,8 @@ impl Node {
         say(&self.kubectl, name, write).map(drop)
     }
 
-    /// The agent has refreshed the pod's volumes, all have their data, and the container has restarted so often.
+    /// Checks that the agent has refreshed the pod's volumes, that all have their data, and that the container has restarted `restarts`
+    /// times.
     fn verify(&self, name: &str, step: &str, restarts: u32) -> Result<()> {
         let patch = format!(r#"patch configmap {name} -p {{"data":{{"key":"{step}"}}}}"#);
         eventually(step, WAIT_TIMEOUT, || self.kubectl.run(&patch))?;
@@ -157,7 +158,7 @@ fn volumes_of_every_type_outlive_an_upgrade_and_a_rollback() -> Result<()> {
 }
 
 #[test]
-fn volumes_are_at_the_kubelets_paths_and_halt_leaves_the_hosts_disks() -> Result<()> {
+fn volumes_are_at_the_kubelets_paths_and_halt_does_not_unmount_host_disks() -> Result<()> {
     let mut node = Node::start(&binary()?)?;
     node.create_pod("app")?;
     node.restart_container("app")?;

@@ -5,8 +5,8 @@
 use api_machinery::{ObjectExt, ObjectMutExt, Quantity, as_internal};
 use serde_json::{Map, Value, json};
 
-/// One value of a source: its name in `v1`, in the order of that type, its path in `v2`, and what `v1` writes where it is
-/// unset.
+/// One value of a metric source: its name in `v1`, its path in `v2`, and what `v1` writes if it is unset. Rows are in the field order of
+/// the `v1` type.
 type Row = (&'static str, &'static [&'static str], Unset);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -17,7 +17,7 @@ enum Unset {
 }
 use Unset::{Empty, Left, Zero};
 
-/// What an autoscaler measures, or has measured.
+/// The part of an autoscaler that a metric is in: the spec (targets) or the status (current values).
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Section {
     Spec,
@@ -27,7 +27,7 @@ pub(super) enum Section {
 const NAME: &[&str] = &["metric", "name"];
 const SELECTOR: &[&str] = &["metric", "selector"];
 
-/// The field of each source and its values, in a spec and in a status.
+/// The field name of each metric source, with its rows for the spec and for the status.
 const SOURCES: [(&str, &[Row], &[Row]); 5] = [
     (
         "object",
@@ -77,7 +77,7 @@ const SOURCES: [(&str, &[Row], &[Row]); 5] = [
         ],
     ),
 ];
-/// Only containers' resources have a container.
+/// The rows of a resource metric in a spec. Only container resource metrics have a container.
 const OF_RESOURCE: &[Row] = &[
     ("name", &["name"], Empty),
     (
@@ -99,7 +99,7 @@ const RESOURCE_NOW: &[Row] = &[
     ("container", &["container"], Left),
 ];
 
-/// The source that a metric describes: its field, its rows.
+/// Returns the field name and the rows of a metric's source.
 fn source(metric: &Value, of: Section) -> Option<(&'static str, &'static [Row])> {
     let source = SOURCES
         .into_iter()
@@ -107,7 +107,7 @@ fn source(metric: &Value, of: Section) -> Option<(&'static str, &'static [Row])>
     source.map(|(field, spec, status)| (field, if of == Section::Spec { spec } else { status }))
 }
 
-/// A metric as `v1` writes it.
+/// Converts a metric from `v2` to its `v1` annotation form.
 pub(super) fn to_v1(metric: &Value, of: Section) -> Value {
     let mut written = json!({"type": metric.text(&["type"])});
     if let Some((field, rows)) = source(metric, of) {
@@ -126,7 +126,7 @@ pub(super) fn to_v1(metric: &Value, of: Section) -> Value {
     written
 }
 
-/// A value with its fields in the order of upstream's types.
+/// Returns the value with its fields in the order of upstream's types.
 fn in_order(path: &[&str], value: &Value) -> Value {
     match path {
         ["describedObject"] => pick(value, &["kind", "name", "apiVersion"]),
@@ -135,14 +135,14 @@ fn in_order(path: &[&str], value: &Value) -> Value {
     }
 }
 
-/// Those of the fields that a value has, in this order.
+/// Returns an object with those of `fields` that `value` has, in the order of `fields`.
 pub(super) fn pick(value: &Value, fields: &[&str]) -> Value {
     let fields = fields.iter();
     let pairs = fields.filter_map(|field| Some((*field, value.get(field)?.clone())));
     pairs.collect()
 }
 
-/// A metric that `v1` has written.
+/// Converts a metric from its `v1` annotation form to `v2`.
 pub(super) fn from_v1(written: &Value, of: Section) -> Value {
     let mut metric = json!({"type": written.text(&["type"])});
     if let Some((field, rows)) = source(written, of) {
@@ -161,7 +161,7 @@ pub(super) fn from_v1(written: &Value, of: Section) -> Value {
     metric
 }
 
-/// `v1` does not say how a target is meant: the fields that are set decide.
+/// Infers the `v2` target type from the fields that are set, because `v1` does not state it.
 fn target_type(field: &str, values: &mut Value) -> &'static str {
     let has = |values: &Value, name: &str| values.field(&["target", name]).is_some();
     let average = has(values, "averageValue");
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metrics_are_written_as_upstream_does_and_read_again() {
+    fn metrics_serialize_as_upstream_does_and_round_trip() {
         for (of, metric, expect) in [
             (
                 Section::Spec,

@@ -1,4 +1,4 @@
-//! Every way to read a part of a kind shows that part and nothing beside it.
+//! Tests that every way to read a scope of a kind returns that scope and nothing outside it.
 
 use std::collections::BTreeSet;
 use std::task::{Context, Waker};
@@ -9,7 +9,7 @@ use super::*;
 use crate::storage::cache::Change;
 use crate::storage::store::Entry;
 
-/// Names that are prefixes of each other, and whose successors sort on either side of the slash.
+/// Namespace names that are prefixes of each other, and whose next characters sort on either side of the slash.
 const NAMESPACES: [&str; 8] = ["a", "a-b", "a.b", "a0", "aa", "ab", "b", "default"];
 
 fn put(cache: &KindCache, namespace: &str, name: &str, revision: Revision) {
@@ -34,7 +34,7 @@ fn keys<'a>(objects: impl IntoIterator<Item = &'a Arc<CachedObject>>) -> BTreeSe
     objects.into_iter().map(|o| o.key.to_string()).collect()
 }
 
-/// What a watch sends: the keys that exist, then those that changed.
+/// Returns the keys that a watch sends: first the existing ones, then the changed ones.
 fn sent(mut watch: Watch) -> (BTreeSet<String>, BTreeSet<String>) {
     // Ready or not: what is there is taken.
     let _ = watch.poll_more(&mut Context::from_waker(Waker::noop()));
@@ -50,7 +50,7 @@ fn sent(mut watch: Watch) -> (BTreeSet<String>, BTreeSet<String>) {
 }
 
 #[test]
-fn a_namespace_ends_where_the_next_one_begins() {
+fn reads_of_a_namespace_exclude_namespaces_with_similar_names() {
     let cache = KindCache::new(
         "/registry/secrets/".into(),
         Layout::Whole,

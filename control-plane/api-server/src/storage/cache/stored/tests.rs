@@ -1,4 +1,4 @@
-//! Every layout, from the cache or from the store, shows what the plain cache shows.
+//! Tests that every cache layout, read from the cache or from the store, returns the same as the plain cache.
 
 use std::task::{Context, Waker};
 
@@ -16,7 +16,7 @@ use crate::storage::scope::{Keys, ReadRevision};
 use crate::storage::selection::Selection;
 use crate::storage::store::{Op, Store, Txn};
 
-/// One of each layout.
+/// One key prefix for each cache layout.
 const PREFIXES: [&str; 3] = ["/registry/secrets/", "/registry/pods/", "/registry/events/"];
 
 /// Makes the same change in all three kinds.
@@ -86,7 +86,7 @@ fn sent(mut watch: Watch) -> Vec<Bytes> {
 }
 
 #[tokio::test]
-async fn all_layouts_show_the_same() {
+async fn all_cache_layouts_return_the_same_results() {
     let (store, table) = (MemoryStore::default(), KindTable::builtin());
     let mut random = StdRng::seed_from_u64(1);
     // So many that the start loads objects, and does not only replay changes.

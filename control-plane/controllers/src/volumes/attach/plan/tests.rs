@@ -1,4 +1,4 @@
-//! One node, one volume, and what is decided about them.
+//! Tests the attach and detach decisions for one node and one volume.
 
 use serde_json::{Value, json};
 
@@ -20,7 +20,7 @@ fn pod(namespace: &str, name: &str) -> Arc<Pod> {
     Arc::new(serde_json::from_value(json!({"metadata": metadata})).expect("a pod"))
 }
 
-/// A node whose status says these things of the volume.
+/// Returns a node with the given Ready status, which reports the volume as attached and as mounted according to the flags.
 fn node(ready: &str, attached: bool, mounted: bool) -> Value {
     let (name, volume) = (volume().unique_name(), json!([]));
     let conditions = json!([{"type": "Ready", "status": ready, "lastTransitionTime": NOW}]);
@@ -60,7 +60,7 @@ fn view(node: Value, needed: bool, attachment: Option<Value>) -> NodeState {
     }
 }
 
-/// The plan in words.
+/// Computes the plan and returns it as text.
 fn recorded(view: &NodeState, memory: &mut ReconcilerState) -> String {
     let plan = plan(view, memory);
     let mut words: Vec<String> = plan.attach.iter().map(|_| "attach".into()).collect();
@@ -96,7 +96,7 @@ fn a_needed_volume_is_attached_and_reported() {
 }
 
 #[test]
-fn pods_are_told_why_they_wait() {
+fn pods_get_events_that_explain_why_their_volume_is_not_attached() {
     let silent = attachment("2026-01-01T11:55:00Z", json!({"attached": false}));
     check(
         view(node("True", false, false), true, Some(silent.clone())),
@@ -126,7 +126,7 @@ fn pods_are_told_why_they_wait() {
 }
 
 #[test]
-fn a_volume_for_one_node_waits_until_the_other_has_lost_it() {
+fn an_exclusive_volume_is_attached_only_after_it_is_detached_from_the_other_node() {
     let check = |is_attached: bool, pods: Vec<Arc<Pod>>, expect: &str| {
         let mut view = view(node("True", false, false), true, None);
         for needed in view.needed.values_mut() {
@@ -166,7 +166,7 @@ fn a_volume_for_one_node_waits_until_the_other_has_lost_it() {
 }
 
 #[test]
-fn a_volume_leaves_its_node_when_it_is_unmounted_or_the_node_is_lost() {
+fn a_volume_is_detached_when_it_is_unmounted_or_its_node_is_lost() {
     // Minutes since the pod has gone.
     let check = |node: Value, exists: bool, minutes: i64, expect: &str| {
         let mut memory = ReconcilerState::default();
@@ -202,14 +202,14 @@ fn a_volume_leaves_its_node_when_it_is_unmounted_or_the_node_is_lost() {
 }
 
 #[test]
-fn an_attachment_that_goes_is_left_alone() {
+fn an_attachment_that_is_being_deleted_is_left_alone() {
     let mut going = attached();
     going["metadata"]["deletionTimestamp"] = json!(NOW);
     check(view(node("True", true, false), false, Some(going)), "");
 }
 
 #[test]
-fn volumes_of_other_kinds_stay_in_the_status() {
+fn non_csi_volumes_stay_in_the_node_status() {
     let mut node = node("True", false, false);
     node["status"]["volumesAttached"] =
         json!([{"name": "kubernetes.io/iscsi/a:b:0", "devicePath": "/dev/x"}]);

@@ -1,4 +1,4 @@
-//! The kinds: one row each, with what it sends and which response is right.
+//! The kinds of expensive request: one row each, with what it sends and which response is correct.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -17,10 +17,10 @@ use crate::raw_client::{Client, NOBODY, Reply, read};
 
 type Request<'a> = Pin<Box<dyn Future<Output = Result<()>> + Send + 'a>>;
 
-/// One way in which a small request could become large work.
+/// One way in which a small request could cause a lot of work.
 pub struct Kind {
     pub name: &'static str,
-    /// What the server may take for it at the peak, all its requests together.
+    /// The peak memory in megabytes that the server may use for all requests of this kind together.
     pub megabytes: u64,
     pub ask: fn(&Client) -> Request<'_>,
 }
@@ -33,7 +33,7 @@ const fn kind(name: &'static str, megabytes: u64, ask: fn(&Client) -> Request<'_
     }
 }
 
-/// Peak of one request; of many that wait for their reader.
+/// The peak memory limits in megabytes: for one request, and for many responses that wait for their reader.
 const ONE: u64 = 64;
 const MANY: u64 = 192;
 
@@ -103,14 +103,14 @@ const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const REVIEWS: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-/// Objects of a megabyte, and small ones.
+/// The collections with objects of one megabyte, and with small objects.
 const LARGE: &str = "/api/v1/namespaces/large/configmaps";
 const SMALL: &str = "/api/v1/namespaces/small/configmaps";
 /// How long responses are left unread.
 const UNREAD: Duration = Duration::from_secs(2);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// 100 MB in 100 objects, and 5,000 small ones.
+/// Creates 100 MB in 100 objects, and 5,000 small objects.
 pub async fn prepare(client: &Client) -> Result<()> {
     for name in ["large", "small", "defaults"] {
         let namespace = json!({"metadata": {"name": name}}).to_string();
@@ -310,7 +310,7 @@ async fn idle(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// As a simple client does it: all is sent before anything is read.
+/// Sends an oversized request as a simple client does: the whole body is sent before anything is read.
 async fn too_large(client: &Client, announced: bool) -> Result<()> {
     const PIECE: usize = 1 << 20;
     let (piece, pieces) = ("x".repeat(PIECE), 20);

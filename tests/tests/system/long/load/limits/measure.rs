@@ -1,4 +1,4 @@
-//! What others notice while one client asks for too much: how long their small requests wait, and the server's memory.
+//! Measures the effect of one client's excessive requests on other clients: the latency of their small requests, and the server's memory.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,22 +12,22 @@ use tests::eventually;
 
 use crate::raw_client::{Client, read};
 
-/// How long another client may wait.
+/// The maximum latency that another client may see.
 const MAX_LATENCY: Duration = Duration::from_millis(100);
-/// A machine that does other things beside this test answers later, whatever the server does: so many times the wait
-/// without load is allowed.
+/// The allowed latency as a multiple of the latency without load. A machine that is busy with other things answers later, whatever the
+/// server does.
 const TIMES_UNLOADED: u32 = 10;
-/// How soon the next small request follows.
+/// The pause between the other client's small requests.
 const PAUSE: Duration = Duration::from_millis(5);
-/// How long the neighbour asks at least: what else the machine does for a moment is not the server's fault.
+/// The minimum time for which the other client sends requests, so that a brief disturbance of the machine is not blamed on the server.
 const WATCHED: Duration = Duration::from_secs(3);
-/// What a server has.
+/// The amount of memory that a server is assumed to have, in kilobytes.
 const MEMORY_KILOBYTES: u64 = 1 << 20;
-/// How long memory may be kept after it was needed, and how much of it is no matter.
+/// How long the server may keep memory after it was needed, and how much it may keep permanently.
 const MEMORY_RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
 const KEPT_KILOBYTES: u64 = 64 << 10;
 
-/// Another client, on a thread of its own.
+/// Another client that sends small requests on a thread of its own, to measure their latency.
 pub struct Neighbour {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<Result<Vec<Duration>>>,
@@ -46,7 +46,7 @@ impl Neighbour {
         Self { stop, thread }
     }
 
-    /// How long who comes at any moment waits: at most so long in nine of ten moments.
+    /// Stops the client, and returns the 90th percentile of the wait for a request that arrives at a random moment.
     pub fn waited(self) -> Result<Duration> {
         self.stop.store(true, Ordering::Relaxed);
         let waits = self.thread.join();
@@ -102,7 +102,7 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// Records its current use and begins to look for the peak.
+    /// Records the current memory usage of the process `pid`, and starts tracking its peak.
     pub fn watch(pid: u32) -> Result<Self> {
         // 5 resets the peak (proc(5)).
         std::fs::write(format!("/proc/{pid}/clear_refs"), "5")?;
@@ -110,14 +110,14 @@ impl Memory {
         Ok(Self { pid, before })
     }
 
-    /// Megabytes that came on top at the peak.
+    /// Returns how many megabytes the peak was above the initial usage.
     pub fn added(&self) -> Result<u64> {
         let peak = kilobytes(self.pid, "VmHWM")?;
         ensure!(peak < MEMORY_KILOBYTES, "the server took {} MB", peak >> 10);
         Ok(peak.saturating_sub(self.before) >> 10)
     }
 
-    /// Waits until most of it is given back.
+    /// Waits until the server has released most of the added memory.
     pub fn is_given_back(&self) -> Result<()> {
         eventually("memory is given back", MEMORY_RELEASE_TIMEOUT, || {
             let kept = kilobytes(self.pid, "VmRSS")?.saturating_sub(self.before);
@@ -134,7 +134,7 @@ fn kilobytes(pid: u32, field: &str) -> Result<u64> {
     Ok(number.context("the kernel tells")?.parse()?)
 }
 
-/// What a neighbour may wait here, after it has waited so long without load.
+/// Returns the latency that another client may see on this machine, given its latency without load.
 pub fn limit(unloaded: Duration) -> Duration {
     MAX_LATENCY.max(unloaded * TIMES_UNLOADED)
 }

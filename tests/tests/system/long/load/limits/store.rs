@@ -1,4 +1,4 @@
-//! The same for the store: what one request of etcd's API may cost, and that no entry of the log ends it at every start.
+//! Tests the limits of the store: how much one request of etcd's API may cost, and that no log entry crashes the store at every start.
 
 use anyhow::{Context, Result, ensure};
 use etcd_client::{Client, GetOptions, Txn, TxnOp};
@@ -6,14 +6,14 @@ use tests::{Program, StoreProcess};
 
 use super::measure::Memory;
 
-/// 42 MB, read 110 times by one transaction.
+/// The number of values that one transaction reads 110 times. Together they hold 42 MB.
 const VALUES: usize = 42;
 const READS: usize = 110;
-/// What the store may take for its response.
+/// The memory in megabytes that the store may use for the transaction's response.
 const MEGABYTES: u64 = 256;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_small_transaction_cannot_read_without_end() -> Result<()> {
+async fn small_transaction_cannot_read_an_unbounded_amount() -> Result<()> {
     let mut store = StoreProcess::start(Program::Xebec, &[])?;
     let endpoint = format!("127.0.0.1:{}", store.port());
     let mut client = Client::connect([&endpoint], None).await?;

@@ -1,4 +1,4 @@
-//! Compaction and what is left after it. Each case compacts only what it wrote itself, and all before.
+//! Cases for compaction and what remains after it. Each case compacts only its own writes and everything before them.
 
 use anyhow::Result;
 use xebec_proto::etcdserverpb as pb;

@@ -227,7 +227,7 @@ async fn txn(s: &mut Session) -> Result<()> {
         .map(drop)
 }
 
-/// The calls of Patroni: a leader key with a lease, taken over by a comparison.
+/// Makes Patroni's calls: a leader key with a lease, which is taken over by a compare.
 async fn patroni(s: &mut Session) -> Result<()> {
     post(s, "/v3/lease/grant", json!({"TTL": 30, "ID": "77001"})).await?;
     let leader = "L3NlcnZpY2UvbGVhZGVy";
@@ -302,7 +302,7 @@ async fn keep_alive(s: &mut Session) -> Result<()> {
         .map(drop)
 }
 
-/// The results of a watch, one JSON text a line; a write is made after each.
+/// Records the results of a watch, one JSON text per line, and makes a write after each.
 async fn lines(s: &mut Session, body: Value, count: usize, writes: &[Value]) -> Result<()> {
     let writes: Vec<_> = writes
         .iter()
@@ -311,7 +311,7 @@ async fn lines(s: &mut Session, body: Value, count: usize, writes: &[Value]) -> 
     stream(s, "/v3/watch", &body.to_string(), count, &writes).await
 }
 
-/// The results of a stream; another request is made after each.
+/// Records the results of a stream, and makes another request after each.
 pub async fn stream(
     s: &mut Session,
     path: &str,

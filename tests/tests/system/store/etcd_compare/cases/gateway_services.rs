@@ -1,4 +1,4 @@
-//! The JSON gateway of the services that are asked for rarely, and streams of requests that cannot be read.
+//! Cases for the JSON gateway of the rarely used services, and for streams with malformed requests.
 
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -47,7 +47,7 @@ async fn downgrade(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// What an operator does about a full disk, over HTTP.
+/// Makes the alarm calls with which an operator handles a full disk, over HTTP.
 async fn alarms(s: &mut Session) -> Result<()> {
     let status = send(s.port, "POST", "/v3/maintenance/status", "{}").await?;
     let status: Value = serde_json::from_str(&status.body().await?)?;
@@ -103,7 +103,7 @@ async fn observe(s: &mut Session) -> Result<()> {
         .map(drop)
 }
 
-/// Who asks for a held lock is answered once it is given back.
+/// A request for a held lock is answered once the lock is released.
 async fn lock_waits(s: &mut Session) -> Result<()> {
     let queue = json!({"key": "Z3dhaXQv", "range_end": "Z3dhaXQw", "count_only": true});
     for id in ["78601", "78602"] {
@@ -161,7 +161,7 @@ async fn malformed_streams(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// What follows a good request and is none ends what is asked, not what is answered.
+/// Malformed data after a valid request ends the stream of requests, but not the stream of responses.
 async fn malformed_later(s: &mut Session) -> Result<()> {
     let put = json!({"key": "Z21sLw==", "value": "MQ=="});
     let body = r#"{"create_request": {"key": "Z21sLw=="}} {"#;

@@ -54,7 +54,7 @@ async fn objects(s: &mut Session) -> Result<()> {
     s.record("revoke", response).map(drop)
 }
 
-/// In pages, at the first one's revision.
+/// Lists keys in pages, all at the revision of the first page.
 async fn lists(s: &mut Session) -> Result<()> {
     for key in ["/registry/l/1", "/registry/l/2", "/registry/l/3"] {
         s.put(put(key, "x")).await?;
@@ -81,7 +81,7 @@ async fn lists(s: &mut Session) -> Result<()> {
     s.range(get("/registry/health")).await.map(drop)
 }
 
-/// Several servers agree on who compacts by the version of a key.
+/// Several API servers agree on which of them compacts, by comparing the version of a key.
 async fn the_compactor(s: &mut Session) -> Result<()> {
     let key = "compact_rev_key";
     let known = |version| {

@@ -205,7 +205,7 @@ async fn grant_changes_no_revision(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// When nobody renews it, its keys go in one revision, in order.
+/// When a lease is not renewed, its keys are deleted in one revision, in order.
 async fn expiry(s: &mut Session) -> Result<()> {
     grant(s, 8110, 2).await?;
     for key in ["ex/2", "ex/1"] {

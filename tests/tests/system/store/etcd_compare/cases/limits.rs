@@ -25,7 +25,7 @@ async fn request_too_large(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// etcd counts the message that it logs, with a number of its own that takes seven to ten bytes.
+/// Sends a request at the size limit. etcd counts the message that it logs, including a request id that takes seven to ten bytes.
 async fn request_at_the_limit(s: &mut Session) -> Result<()> {
     const LIMIT: usize = 1_572_864;
     s.put(large("rl", LIMIT - 26)).await?;

@@ -232,7 +232,7 @@ async fn health_checks(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// The older call: of everything, and without a revision.
+/// Calls the older `Hash` method, which hashes everything and takes no revision.
 async fn hash_of_all(s: &mut Session) -> Result<()> {
     let response = s.maintenance().hash(pb::HashRequest {}).await?.into_inner();
     let first = response.hash;

@@ -1,4 +1,4 @@
-//! Changes of the members of three, each building on the one before; asked at the second, led by the first.
+//! Membership changes in a cluster of three, each building on the previous one. Requests go to the second member, while the first leads.
 
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ use crate::store::etcd_compare::three::{MembersCase, healthy};
 use crate::store::etcd_compare::watching::WatchStream;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Where nobody listens. What is added in one second under the same URL has the same id in etcd, once and for all.
+/// A URL at which nothing listens. In etcd, members that are added with the same URL within one second get the same id, which can never be
+/// reused.
 const NOWHERE: &str = "http://127.0.0.1:1";
 const NOWHERE_EITHER: &str = "http://127.0.0.1:3";
 const ELSEWHERE: &str = "http://127.0.0.1:2";
@@ -86,7 +87,8 @@ async fn leaders(s: &mut Session, cluster: &mut StoreCluster) -> Result<()> {
     move_leader(s, "itself, asked at who led before", first).await
 }
 
-/// etcd leaves a change unanswered that meets an earlier one under way. A member that was removed takes no more writes.
+/// Waits until the last membership change has finished, because etcd does not answer a change that overlaps an earlier one. A member that
+/// was removed accepts no more writes.
 async fn settle(s: &Session) -> Result<()> {
     let _ = s.settle().await;
     Ok(())
@@ -256,7 +258,7 @@ async fn a_learner_that_learns(s: &mut Session, cluster: &mut StoreCluster) -> R
     ends(s, cluster, at)
 }
 
-/// What a learner says to calls that are not for it.
+/// Records a learner's responses to calls that learners do not serve.
 async fn rejections(s: &mut Session) -> Result<()> {
     s.range(pb::RangeRequest {
         serializable: true,
@@ -295,7 +297,7 @@ async fn rejections(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// A removed member's process ends by itself.
+/// Checks that a removed member's process exits by itself.
 fn ends(s: &mut Session, cluster: &mut StoreCluster, at: usize) -> Result<()> {
     let mut process = cluster.members[at].process.take().context("it ran")?;
     eventually("the removed member ends", WAIT_TIMEOUT, || {
@@ -379,7 +381,7 @@ async fn the_leader_goes(s: &mut Session, cluster: &mut StoreCluster) -> Result<
     members(s).await
 }
 
-/// A member that was added to vote does so once it has caught up.
+/// Waits until a member that was added as a voter serves, which it does once it has caught up.
 async fn serves(s: &Session) -> Result<()> {
     eventually_async("it serves", WAIT_TIMEOUT, async || {
         s.kv().range(get("none")).await?;
@@ -395,8 +397,8 @@ fn wanting_leader<T>(request: T) -> Request<T> {
     request
 }
 
-/// Two of three are killed: who wants a leader is refused at once, and streams that wanted one end after a while; others
-/// go on.
+/// Kills two of three members. Requests that require a leader are rejected at once, streams that require one end after a while, and other
+/// streams continue.
 async fn a_leader_is_lost(s: &mut Session, cluster: &mut StoreCluster) -> Result<()> {
     s.put(put("ll", "1")).await?;
     let mut led = WatchStream::open_led(s, watch_of("ll", "")).await?;

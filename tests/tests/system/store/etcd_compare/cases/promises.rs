@@ -1,4 +1,4 @@
-//! What etcd promises and at times breaks: these cases are not compared, and must end well with `xebec store`.
+//! Cases for guarantees that etcd makes and sometimes breaks. They are not compared with etcd, and must pass with `xebec store`.
 
 use anyhow::{Context, Result, ensure};
 
@@ -8,7 +8,7 @@ use crate::store::etcd_compare::watching::WatchStream;
 
 crate::cases!("promises": progress_never_overtakes);
 
-/// A progress that names a revision comes after all events up to it (etcd's issue 15220).
+/// A progress notification for a revision arrives after all events up to that revision (etcd's issue 15220).
 async fn progress_never_overtakes(s: &mut Session) -> Result<()> {
     const WRITES: i64 = 300;
     let mut watch = WatchStream::open(s, watch_of("pn", "")).await?;

@@ -13,7 +13,7 @@ crate::cases!("range":
     keys_of_any_bytes, keys_only_of_leased,
 );
 
-/// r/a and r/c once, r/b twice, r/d deleted and put again; values in the opposite order.
+/// Writes the test keys: r/a and r/c once, r/b twice, and r/d deleted and put again. The values sort in the opposite order.
 async fn fill(s: &mut Session) -> Result<()> {
     for (key, value) in [
         ("r/a", "4"),
@@ -348,7 +348,7 @@ async fn keys_of_any_bytes(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// The value is left out, the lease is not.
+/// A `keys_only` range omits the value of a leased key, but not its lease.
 async fn keys_only_of_leased(s: &mut Session) -> Result<()> {
     let lease = 4001;
     let request = pb::LeaseGrantRequest {

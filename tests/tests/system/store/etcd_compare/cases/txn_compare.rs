@@ -1,4 +1,4 @@
-//! What a transaction is made to depend on: comparisons of every sort.
+//! Cases for the conditions of a transaction: comparisons of every kind.
 
 use anyhow::Result;
 use xebec_proto::etcdserverpb as pb;

@@ -329,7 +329,7 @@ async fn many_on_one_stream(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// Three values of 600 KB in one revision are more than one request may hold.
+/// Watches three values of 600 KB in one revision, which is more than one request may hold, so the response needs fragments.
 async fn fragments(s: &mut Session) -> Result<()> {
     let large = |key: &'static str| {
         op::put_with(pb::PutRequest {
@@ -431,7 +431,7 @@ async fn lease_end(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// More than all buffers on the way hold is written before the client reads: it receives all of it, in order.
+/// More data than all buffers on the way can hold is written before the client reads. The client must receive all of it, in order.
 async fn a_client_that_reads_late(s: &mut Session) -> Result<()> {
     const WRITES: i64 = 400;
     let mut watch = WatchStream::open(s, watch_of("rl", "")).await?;

@@ -1,4 +1,4 @@
-//! What a watch says when nothing happened: progress on request, and by itself.
+//! Cases for watch progress notifications, both requested and periodic.
 
 use anyhow::{Result, ensure};
 use xebec_proto::etcdserverpb as pb;
@@ -42,7 +42,7 @@ async fn for_all_watchers(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// No response while one watcher of the stream has not begun.
+/// A progress request gets no response while one watcher of the stream starts at a future revision.
 async fn none_in_the_future(s: &mut Session) -> Result<()> {
     let start_revision = s.base() + 2;
     let request = pb::WatchCreateRequest {
@@ -72,7 +72,7 @@ async fn after_cancel(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// A stream whose last watcher was cancelled is sent the revision, too.
+/// A stream whose last watcher was cancelled still gets the revision in response to a progress request.
 async fn without_watchers(s: &mut Session) -> Result<()> {
     let mut watch = WatchStream::open(s, watch_of("wo", "")).await?;
     watch.next(s).await?;
