@@ -36,9 +36,9 @@ fn files(directory: &Path) -> BTreeMap<PathBuf, u32> {
         .map(|entry| entry.unwrap().path())
     {
         if path.is_dir() {
-            found.extend(files(&path))
+            found.extend(files(&path));
         } else {
-            drop(found.insert(path.clone(), crc32c::crc32c(&fs::read(path).unwrap())))
+            found.insert(path.clone(), crc32c::crc32c(&fs::read(path).unwrap()));
         }
     }
     found
