@@ -137,11 +137,12 @@ def run_kubelet(options, testbed):
     shutil.copytree(f"{folder}/cni", cni_directory(folder), dirs_exist_ok=True)
     runtime = f"{folder}/agent-1/agent/containerd"
     with open(f"{folder}/kubelet.json", "w") as file:
-        # Upstream's defaults, but for what the sandbox cannot give: swap, cgroups and capabilities are the host's.
+        # Upstream's defaults, but for what the sandbox cannot give: swap, cgroups, disk and capabilities are the host's.
         json.dump({
             "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration",
             "containerRuntimeEndpoint": f"unix://{runtime}/containerd.sock", "clusterDNS": ["10.43.0.10"], "clusterDomain": "cluster.local",
             "failSwapOn": False, "failCgroupV1": False, "oomScoreAdj": 0,
+            "evictionHard": {"memory.available": "10Mi"}, "imageGCHighThresholdPercent": 100,
         }, file)
     command = [options.kubelet, "--config", f"{folder}/kubelet.json", "--kubeconfig", kubeconfig, "--hostname-override", "kubelet"]
     command += ["--node-ip", ADDRESS, "--root-dir", f"{folder}/kubelet", "--cert-dir", f"{folder}/kubelet/pki"]
