@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 
 /// The CPU that scoring assumes for a container without a CPU request (100 millicores).
 const DEFAULT_CPU_MILLI: i64 = 100;
-/// The memory that scoring assumes for a container without a memory request (200 MB).
+/// The memory that scoring assumes for a container without a memory request (200 MiB).
 const DEFAULT_MEMORY: i64 = 200 * 1024 * 1024;
 
 /// Amounts of resources: CPU in millicores, memory and storage in bytes, and other resources in units.

@@ -195,9 +195,10 @@ fn prepare(machine: &FreshMachine, name: &str, settings: &Settings) -> Result<()
         "mkdir -p {IMAGES} /etc/systemd/system/xebec-.service.d
         printf '[Service]\\nStandardOutput=append:{LOG}\\n' >/etc/systemd/system/xebec-.service.d/log.conf"
     ))?;
-    for archive in [vec![example_images()?], programs::images(name, settings)?].concat() {
-        let file = archive.file_name().context("a file has a name")?;
-        fs::copy(&archive, machine.path(IMAGES).join(file))
+    // The archives are numbered, because those of further programs can have the same names as ours.
+    let archives = [vec![example_images()?], programs::images(name, settings)?].concat();
+    for (number, archive) in archives.iter().enumerate() {
+        fs::copy(archive, machine.path(&format!("{IMAGES}/{number}.tar")))
             .with_context(|| archive.display().to_string())?;
     }
     Ok(())
