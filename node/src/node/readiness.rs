@@ -45,7 +45,9 @@ impl Grace {
             "runtime" => RUNTIME_GRACE,
             _ => GRACE,
         });
-        let grace = graces.max().unwrap_or(GRACE);
+        // If no required check fails, the cause is the runtime's status, or the timeout of the request for it.
+        let of_status = causes(problems).is_empty().then_some(RUNTIME_GRACE);
+        let grace = graces.chain(of_status).max().unwrap_or(GRACE);
         now < *self.failing_since.get_or_insert(now) + grace
     }
 }
@@ -86,6 +88,8 @@ mod tests {
         assert!(at(6, true, "dns"), "a new failure has its own time");
         assert!(!at(11, true, "dns"));
         assert!(at(11, true, STARTUP));
-        assert!(at(30, true, "runtime") && !at(31, true, "runtime"));
+        for check in ["runtime", "disk"] {
+            assert!(at(30, true, check) && !at(31, true, check), "{check}");
+        }
     }
 }
