@@ -48,6 +48,7 @@ const FORBIDDEN: &[(&str, &[&str], &str)] = &[
     ("lib/cluster-settings", IO, "it is pure"),
     ("lib/component-helpers", IO, "it is pure"),
     ("lib/corev1-helpers", IO, "it is pure"),
+    ("lib/features", IO, "it is pure"),
     ("lib/network-policy", IO, "it is pure"),
     (
         "lib",

@@ -1,0 +1,90 @@
+//! A version with the state of each gate, and the one that holds for this process.
+
+use std::fmt;
+use std::sync::{PoisonError, RwLock};
+
+use crate::{Gate, KubernetesVersion};
+
+const WORDS: usize = Gate::ALL.len().div_ceil(64);
+
+/// A version of Kubernetes, and which gates are on. A gate is on as upstream's would be, even if Xebec lacks its feature.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Features {
+    version: KubernetesVersion,
+    on: [u64; WORDS],
+}
+
+impl Features {
+    /// Returns the defaults of `version`.
+    pub const fn of(version: KubernetesVersion) -> Self {
+        let mut features = Self {
+            version,
+            on: [0; WORDS],
+        };
+        let mut index = 0;
+        while index < Gate::ALL.len() {
+            let gate = Gate::ALL[index];
+            features = features.with(gate, gate.default_in(version));
+            index += 1;
+        }
+        features
+    }
+
+    #[must_use]
+    pub const fn with(mut self, gate: Gate, on: bool) -> Self {
+        let (word, bit) = (gate as usize / 64, gate as usize % 64);
+        self.on[word] = self.on[word] & !(1 << bit) | (on as u64) << bit;
+        self
+    }
+
+    pub const fn version(self) -> KubernetesVersion {
+        self.version
+    }
+
+    pub const fn enabled(self, gate: Gate) -> bool {
+        (self.on[gate as usize / 64] >> (gate as usize % 64)) & 1 == 1
+    }
+
+    /// Returns the gates that differ from the version's defaults, with their values.
+    pub fn switched(self) -> impl Iterator<Item = (Gate, bool)> {
+        let all = Gate::ALL
+            .iter()
+            .map(move |gate| (*gate, self.enabled(*gate)));
+        all.filter(move |(gate, on)| *on != gate.default_in(self.version))
+    }
+}
+
+/// Writes `1.37`, or `1.37 with HPAScaleToZero=false`.
+impl fmt::Display for Features {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.version)?;
+        for (index, (gate, on)) in self.switched().enumerate() {
+            let separator = if index == 0 { " with " } else { "," };
+            write!(f, "{separator}{}={on}", gate.name())?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Features {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+static CURRENT: RwLock<Features> = RwLock::new(Features::of(KubernetesVersion::OLDEST));
+
+/// Returns the features of this process, like upstream's `DefaultFeatureGate`. They are the oldest version's until [`set`] is called.
+pub fn current() -> Features {
+    *CURRENT.read().unwrap_or_else(PoisonError::into_inner)
+}
+
+pub fn enabled(gate: Gate) -> bool {
+    current().enabled(gate)
+}
+
+/// Sets the features of this process. A master does so once, before it builds its control plane. An agent does so whenever the
+/// cluster's features change.
+pub fn set(features: Features) {
+    *CURRENT.write().unwrap_or_else(PoisonError::into_inner) = features;
+}
