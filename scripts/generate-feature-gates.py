@@ -39,7 +39,7 @@ def from_tree(tree: Path, minor: int) -> dict[str, str]:
             for since, fields in STAGE.findall(body):
                 if int(since) <= minor and "MinCompatibilityVersion" not in fields:
                     stage = re.findall(r"featuregate\.(\w+)", fields)[0]
-                    gates[name] = state(stage, fields.startswith("Default: true"), "LockToDefault: true" in fields)
+                    gates[name] = state(stage, bool(re.search(r"\bDefault: true", fields)), "LockToDefault: true" in fields)
     return gates
 
 

@@ -27,7 +27,7 @@ crate::gate::gates! {
     CPUManagerPolicyAlphaOptions: 36 (Alpha off), 37 (Alpha off);
     CPUManagerPolicyBetaOptions: 36 (Beta on), 37 (Beta on);
     CPUManagerPolicyOptions: 36 (Stable on locked), 37 (Stable on locked);
-    CRDObservedGenerationTracking: 36 (Beta off), 37 (Beta on);
+    CRDObservedGenerationTracking: 36 (Beta on), 37 (Beta on);
     CRDValidationRatcheting: 36 (Stable on locked), 37 (Stable on locked);
     CRIListStreaming: 36 (Alpha off), 37 (Alpha off);
     CSIServiceAccountTokenSecrets: 36 (Stable on locked), 37 (Stable on locked);
