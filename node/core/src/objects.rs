@@ -6,8 +6,10 @@
 //!
 //! Upstream: `pkg/kubelet/util/manager/watch_based_manager.go`.
 
+mod list;
 pub mod references;
 mod sources;
+mod trust_bundles;
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Debug;
@@ -24,6 +26,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+pub use list::WatchedList;
 pub use references::references;
 pub use sources::{SourceCache, Sources};
 

@@ -13,7 +13,7 @@ use kube::client::Body;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use crate::request::{REPLAYED, Verb, classify};
+use crate::request::{REPLAYED, TRUST_BUNDLES, Verb, classify};
 use crate::store::Store;
 
 /// The lifetime that is reported for a replayed token. It is short, so that the token is replaced soon after a master has returned.
@@ -55,16 +55,20 @@ async fn handle(
             };
             tokio::select! {
                 biased;
-                Some(object) = stored => Ok(replay(verb, object)),
+                Some(object) = stored => Ok(replay(verb, &key, object)),
                 response = response => record(verb, response?, &store, &key).await,
             }
         }
     }
 }
 
-fn replay(verb: Verb, mut object: Value) -> Reply {
+fn replay(verb: Verb, key: &str, mut object: Value) -> Reply {
     if verb == Verb::List {
-        let items = Vec::from_iter(Some(object).filter(|object| !object.is_null()));
+        let items = if key == TRUST_BUNDLES {
+            items_of(object)
+        } else {
+            Vec::from_iter(Some(object).filter(|object| !object.is_null()))
+        };
         let metadata = json!({"resourceVersion": REPLAYED});
         object = json!({"apiVersion": "v1", "kind": "List", "metadata": metadata, "items": items});
     } else if object.is_null() {
@@ -88,7 +92,7 @@ async fn record(
     let body = body.collect_bytes().await?;
     match (verb, serde_json::from_slice::<Value>(&body)) {
         (Verb::Get, _) if head.status == StatusCode::NOT_FOUND => store.put(key, Value::Null),
-        (Verb::List, Ok(list)) if head.status.is_success() => {
+        (Verb::List, Ok(list)) if head.status.is_success() && key != TRUST_BUNDLES => {
             store.put(key, list["items"][0].clone())
         }
         (_, Ok(object)) if head.status.is_success() => store.put(key, object),
@@ -122,9 +126,24 @@ fn record_events(response: Response<Body>, store: Store, key: String) -> Reply {
 fn record_event(line: &[u8], store: &Store, key: &str) {
     let mut event: Value = serde_json::from_slice(line).unwrap_or_default();
     match event["type"].as_str() {
+        Some(kind @ ("ADDED" | "MODIFIED" | "DELETED")) if key == TRUST_BUNDLES => {
+            // A part of the list must not be taken for all of it.
+            let Some(list) = store.get(key) else { return };
+            let (mut items, object) = (items_of(list), &event["object"]);
+            items.retain(|item| item["metadata"]["name"] != object["metadata"]["name"]);
+            items.extend((kind != "DELETED").then(|| object.clone()));
+            store.put(key, json!({"items": items}));
+        }
         Some("ADDED" | "MODIFIED") => store.put(key, event["object"].take()),
         Some("DELETED") => store.put(key, Value::Null),
         _ => {}
+    }
+}
+
+fn items_of(mut list: Value) -> Vec<Value> {
+    match list.get_mut("items").map(Value::take) {
+        Some(Value::Array(items)) => items,
+        _ => Vec::new(),
     }
 }
 

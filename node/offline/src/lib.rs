@@ -16,5 +16,5 @@ mod store;
 
 pub use client::client;
 pub use directory::{Directory, DirectoryError};
-pub use request::pod_of_token;
+pub use request::{TRUST_BUNDLES, certificate_key, pod_of_token};
 pub use store::{Snapshot, Store};

@@ -12,15 +12,17 @@ const RESOURCES: [&str; 5] = [
     "persistentvolumes",
     "runtimeclasses",
 ];
+/// The path and the store key of the list of all ClusterTrustBundles. It is stored whole, because pods select bundles by their labels.
+pub const TRUST_BUNDLES: &str = "/apis/certificates.k8s.io/v1/clustertrustbundles";
 /// The resourceVersion of a list that was replayed.
 pub(crate) const REPLAYED: &str = "offline";
-/// The prefix of the store keys of tokens, which have no path in the API.
+/// The prefix of the store keys of pods' tokens and certificates, which have no path in the API.
 const TOKENS: &str = "tokens/";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verb {
     Get,
-    /// A list that selects one object by its name.
+    /// A list that selects one object by its name, or the list of all ClusterTrustBundles.
     List,
     /// The watch that follows a master's list.
     Watch,
@@ -40,7 +42,13 @@ pub(crate) fn classify(method: &Method, uri: &Uri, body: &[u8]) -> Option<(Verb,
         let mut pairs = url::form_urlencoded::parse(uri.query()?.as_bytes());
         Some(pairs.find(|(key, _)| key == name)?.1)
     };
+    let list_verb = || match (parameter("watch"), parameter("resourceVersion").as_deref()) {
+        (None, _) => Verb::List,
+        (Some(_), Some(REPLAYED)) => Verb::WatchReplayed,
+        (Some(_), _) => Verb::Watch,
+    };
     match (method.as_str(), rest) {
+        ("GET", _) if uri.path() == TRUST_BUNDLES => Some((list_verb(), TRUST_BUNDLES.to_owned())),
         ("POST", ["serviceaccounts", _, "token"]) => Some((Verb::CreateToken, token_key(body)?)),
         ("GET", [resource, _]) if RESOURCES.contains(resource) => {
             Some((Verb::Get, uri.path().to_owned()))
@@ -48,12 +56,7 @@ pub(crate) fn classify(method: &Method, uri: &Uri, body: &[u8]) -> Option<(Verb,
         ("GET", [resource]) if RESOURCES.contains(resource) => {
             let selector = parameter("fieldSelector")?;
             let name = selector.strip_prefix("metadata.name=")?;
-            let verb = match (parameter("watch"), parameter("resourceVersion").as_deref()) {
-                (None, _) => Verb::List,
-                (Some(_), Some(REPLAYED)) => Verb::WatchReplayed,
-                (Some(_), _) => Verb::Watch,
-            };
-            Some((verb, format!("{}/{name}", uri.path())))
+            Some((list_verb(), format!("{}/{name}", uri.path())))
         }
         _ => None,
     }
@@ -66,7 +69,12 @@ fn token_key(body: &[u8]) -> Option<String> {
     Some(format!("{TOKENS}{pod}/{seconds}/{audiences}"))
 }
 
-/// The uid of the pod whose service-account token is stored under this key.
+/// Returns the key of the certificate and private key that a pod has for one source of a projected volume.
+pub fn certificate_key(pod_uid: &str, volume: &str, source: usize) -> String {
+    format!("{TOKENS}{pod_uid}/certificate/{volume}/{source}")
+}
+
+/// The uid of the pod whose service-account token or certificate is stored under this key.
 pub fn pod_of_token(key: &str) -> Option<&str> {
     key.strip_prefix(TOKENS)?.split('/').next()
 }

@@ -162,7 +162,8 @@ async fn open_volumes(agent: &Agent) -> Result<(Volumes, LocalVolumes), AgentErr
     let local = local.map_err(AgentError::volumes(directory))?;
     let (client, recorder) = (agent.pods_client.clone(), agent.recorder.clone());
     let node = agent.registrar.seen.subscribe();
-    let volumes = Volumes::open(directory, client, recorder, node, &agent.tasks.stop);
+    let store = (!agent.config.self_fence).then(|| agent.store.clone());
+    let volumes = Volumes::open(directory, client, store, recorder, node, &agent.tasks.stop);
     let volumes = volumes.map_err(AgentError::io(directory))?;
     volumes
         .drivers()

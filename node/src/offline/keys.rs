@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::Pod;
 use node_core::objects::references;
 use node_core::spec;
-use node_offline::Store;
+use node_offline::{Store, TRUST_BUNDLES};
 
 /// The key of the Node's labels, which the node affinity of a PersistentVolume is checked against.
 pub(super) const NODE_LABELS: &str = "node-labels";
@@ -30,6 +30,7 @@ pub(super) fn needed_by(pod: &Pod, store: &Store) -> Vec<String> {
         keys.extend(volume.map(|name| format!("/api/v1/persistentvolumes/{name}")));
         keys.push(key);
     }
+    keys.extend(found.has_trust_bundles.then(|| TRUST_BUNDLES.to_owned()));
     let class = pod
         .spec
         .as_ref()

@@ -1,20 +1,23 @@
-//! The files of configMap, secret, downwardAPI and projected volumes. Pure except for tokens, which are asked for.
+//! The files of configMap, secret, downwardAPI and projected volumes. Pure except for tokens and certificates.
 //!
 //! Upstream: `pkg/volume/configmap`, `pkg/volume/secret`, `pkg/volume/downwardapi`, `pkg/volume/projected`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{DownwardAPIVolumeFile, KeyToPath, Pod, Volume, VolumeProjection};
+use k8s_openapi::api::core::v1::{DownwardAPIVolumeFile, KeyToPath, Pod, VolumeProjection};
 use k8s_openapi::jiff;
 use node_core::fieldref::NodeFields;
 use node_core::objects::Sources;
 use node_core::{fieldref, spec};
 
 use super::atomic::{File, Files};
-use super::{Failure, OperationError, Ready, Tokens, atomic, blocking, ownership, tmpfs};
+use super::{Failure, OperationError, Ready, atomic, blocking, ownership, tmpfs};
 use crate::empty_dir::tmpfs_size;
+use crate::pod_certificates::{self, Credential};
 use crate::request::Request;
+use crate::trust_bundle::trust_anchors;
 
 /// Permission bits of a volume's files unless the pod says otherwise.
 const DEFAULT_MODE: i32 = 0o644;
@@ -37,18 +40,40 @@ impl Size {
     }
 }
 
+/// What the sources of a volume give.
+#[derive(Default)]
+struct Content {
+    files: Files,
+    /// When a token in the files must be renewed.
+    refresh_at: Option<Timestamp>,
+    /// The keys and certificates in the files, each with the index of its source.
+    credentials: Vec<(usize, Arc<Credential>)>,
+}
+
+impl From<Files> for Content {
+    fn from(files: Files) -> Self {
+        Self {
+            files,
+            ..Self::default()
+        }
+    }
+}
+
 /// Writes the volume's files, or brings them up to date.
 pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     let Request {
         volumes,
         pod,
         volume,
-        sources,
         node,
         ..
     } = request;
     request.pod_size.check()?;
-    let (files, refresh_at) = files(pod, volume, sources, node, &volumes.tokens).await?;
+    let Content {
+        files,
+        refresh_at,
+        credentials,
+    } = content(request).await?;
     request
         .pod_size
         .add(files.values().map(|file| file.data.len()))?;
@@ -58,7 +83,9 @@ pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     let size = tmpfs_size(pod, 0, node.memory_bytes);
     let path = request.directory();
     let at = path.clone();
+    let (pod_dir, name) = (volumes.pod_dir(spec::uid(pod)), volume.name.clone());
     blocking(move || {
+        pod_certificates::save(&pod_dir, &name, &credentials)?;
         let is_new = !at.exists();
         std::fs::create_dir_all(&at)?;
         if in_memory {
@@ -76,105 +103,107 @@ pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     })
 }
 
-/// The volume's files, and when a token in them must be renewed.
-async fn files(
-    pod: &Pod,
-    volume: &Volume,
-    sources: &Sources,
-    node: &NodeFields,
-    tokens: &Tokens,
-) -> Result<(Files, Option<Timestamp>), OperationError> {
+async fn content(request: Request<'_>) -> Result<Content, OperationError> {
+    let Request {
+        pod,
+        volume,
+        sources,
+        node,
+        ..
+    } = request;
     if let Some(v) = &volume.config_map {
         let optional = v.optional == Some(true);
         let mode = v.default_mode.unwrap_or(DEFAULT_MODE);
         let items = v.items.as_deref().unwrap_or_default();
-        return Ok((config_map(sources, &v.name, items, optional, mode)?, None));
+        return Ok(config_map(sources, &v.name, items, optional, mode)?.into());
     }
     if let Some(v) = &volume.secret {
         let optional = v.optional == Some(true);
         let mode = v.default_mode.unwrap_or(DEFAULT_MODE);
         let name = v.secret_name.as_deref().unwrap_or_default();
-        return Ok((
-            secret(
-                sources,
-                name,
-                v.items.as_deref().unwrap_or_default(),
-                optional,
-                mode,
-            )?,
-            None,
-        ));
+        let items = v.items.as_deref().unwrap_or_default();
+        return Ok(secret(sources, name, items, optional, mode)?.into());
     }
     if let Some(v) = &volume.downward_api {
         let mode = v.default_mode.unwrap_or(DEFAULT_MODE);
-        return Ok((
-            downward(pod, v.items.as_deref().unwrap_or_default(), mode, node)?,
-            None,
-        ));
+        return Ok(downward(pod, v.items.as_deref().unwrap_or_default(), mode, node)?.into());
     }
     let projected = volume.projected.clone().unwrap_or_default();
     let mode = projected.default_mode.unwrap_or(DEFAULT_MODE);
-    let (mut all, mut size) = (Files::new(), Size::default());
-    let mut refresh_at: Option<Timestamp> = None;
-    for source in projected.sources.iter().flatten() {
-        let (files, at) = projection(pod, source, mode, sources, node, tokens).await?;
-        size.add(files.values().map(|file| file.data.len()).sum())?;
-        all.extend(files);
-        refresh_at = [refresh_at, at].into_iter().flatten().min();
+    let (mut all, mut size) = (Content::default(), Size::default());
+    for (index, source) in projected.sources.iter().flatten().enumerate() {
+        let one = projection(request, index, source, mode).await?;
+        size.add(one.files.values().map(|file| file.data.len()).sum())?;
+        all.files.extend(one.files);
+        all.credentials.extend(one.credentials);
+        all.refresh_at = all.refresh_at.into_iter().chain(one.refresh_at).min();
     }
-    Ok((all, refresh_at))
+    Ok(all)
 }
 
 async fn projection(
-    pod: &Pod,
+    request: Request<'_>,
+    index: usize,
     source: &VolumeProjection,
     mode: i32,
-    sources: &Sources,
-    node: &NodeFields,
-    tokens: &Tokens,
-) -> Result<(Files, Option<Timestamp>), OperationError> {
+) -> Result<Content, OperationError> {
+    let Request {
+        volumes,
+        pod,
+        volume,
+        sources,
+        node,
+        ..
+    } = request;
+    let file = |(path, text): (String, String)| (path, private_file(pod, text, mode));
     if let Some(s) = &source.config_map {
         let items = s.items.as_deref().unwrap_or_default();
-        return Ok((
-            config_map(sources, &s.name, items, s.optional == Some(true), mode)?,
-            None,
-        ));
+        return Ok(config_map(sources, &s.name, items, s.optional == Some(true), mode)?.into());
     }
     if let Some(s) = &source.secret {
         let items = s.items.as_deref().unwrap_or_default();
-        return Ok((
-            secret(sources, &s.name, items, s.optional == Some(true), mode)?,
-            None,
-        ));
+        return Ok(secret(sources, &s.name, items, s.optional == Some(true), mode)?.into());
     }
     if let Some(s) = &source.downward_api {
-        return Ok((
-            downward(pod, s.items.as_deref().unwrap_or_default(), mode, node)?,
-            None,
-        ));
+        return Ok(downward(pod, s.items.as_deref().unwrap_or_default(), mode, node)?.into());
     }
     if let Some(s) = &source.service_account_token {
-        let (token, refresh_at) = tokens.get(pod, s).await?;
-        let user = common_user(pod);
-        let group = spec::security_context(pod).and_then(|c| c.fs_group);
-        // Only those who need it may read it, where it is known who they are.
-        let mode = if user.is_some() || group.is_some() {
-            0o600
-        } else {
-            mode
-        };
-        let file = File {
-            data: token.into_bytes(),
-            mode: mode as u32,
-            uid: user,
-        };
-        return Ok((Files::from([(s.path.clone(), file)]), Some(refresh_at)));
+        let (token, refresh_at) = volumes.tokens.get(pod, s).await?;
+        return Ok(Content {
+            files: Files::from([file((s.path.clone(), token))]),
+            refresh_at: Some(refresh_at),
+            credentials: Vec::new(),
+        });
+    }
+    if let Some(s) = &source.cluster_trust_bundle {
+        let anchors = trust_anchors(s, &sources.trust_bundles)?;
+        return Ok(Files::from([file((s.path.clone(), anchors))]).into());
+    }
+    if let Some(s) = &source.pod_certificate {
+        let credential = volumes.certificates.get(pod, &volume.name, index).await?;
+        return Ok(Content {
+            files: credential.files(s).into_iter().map(file).collect(),
+            refresh_at: None,
+            credentials: vec![(index, credential)],
+        });
     }
     // The API server leaves an empty source where it has dropped a field whose feature is off.
     if *source == VolumeProjection::default() {
-        Ok((Files::new(), None))
+        Ok(Content::default())
     } else {
         Err(OperationError::UnsupportedProjection)
+    }
+}
+
+/// Builds a file that only the pod's user or fsGroup may read, if the pod names either.
+fn private_file(pod: &Pod, text: String, mode: i32) -> File {
+    let user = common_user(pod);
+    let group = spec::security_context(pod).and_then(|c| c.fs_group);
+    let is_known = user.is_some() || group.is_some();
+    File {
+        data: text.into_bytes(),
+        mode: if is_known { 0o600 } else { mode as u32 },
+        uid: user,
     }
 }
 
@@ -335,6 +364,7 @@ mod tests {
             key: key.into(),
             path: format!("p/{key}"),
             mode: Some(0o600),
+            user: None,
         };
         let all = config_map(&sources, "m", &[], false, 0o644).expect("files");
         assert_eq!(all.keys().collect::<Vec<_>>(), ["a", "b"]);
@@ -364,6 +394,7 @@ mod tests {
             key: "key".into(),
             path: n.to_string(),
             mode: None,
+            user: None,
         };
         let items: Vec<_> = (0..=MAX_MIB).map(item).collect();
         assert!(pick(&data, &items[1..], false, 0, "config").is_ok());

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use node_core::api;
 use node_core::fieldref::FieldRefError;
@@ -41,6 +42,16 @@ pub enum OperationError {
     UnsupportedProjection,
     #[error("failed to fetch token: {}", api::message(.0))]
     Token(#[source] Box<kube::Error>),
+    #[error(
+        "while getting ClusterTrustBundle: clustertrustbundle.certificates.k8s.io {0:?} not found"
+    )]
+    TrustBundleNotFound(String),
+    #[error("combination of signerName and labelSelector matched zero ClusterTrustBundles")]
+    NoTrustBundles,
+    #[error("credential bundle is not issued yet")]
+    CertificateNotIssued,
+    #[error(transparent)]
+    Certificate(Arc<CertificateError>),
     #[error("unknown storage medium \"{0}\"")]
     UnknownMedium(String),
     #[error(
@@ -79,6 +90,32 @@ impl From<Status> for OperationError {
     fn from(status: Status) -> Self {
         Self::Rpc(Box::new(status))
     }
+}
+
+/// Why a pod has not got a certificate.
+#[derive(Debug, thiserror::Error)]
+pub enum CertificateError {
+    #[error("PodCertificateRequest {request} {}, reason={reason:?}, message={message:?}", if *is_denied { "was denied" } else { "failed" })]
+    Refused {
+        request: String,
+        is_denied: bool,
+        reason: String,
+        message: String,
+    },
+    #[error(
+        "unknown keyType {0:?}: use RSA3072, RSA4096, ECDSAP256, ECDSAP384, ECDSAP521 or ED25519"
+    )]
+    KeyType(String),
+    #[error("failed to generate a key: {0}")]
+    Key(#[from] rcgen::Error),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+    #[error("failed to get the pod's service account: {}", api::message(.0))]
+    ServiceAccount(#[source] Box<kube::Error>),
+    #[error("failed to create a PodCertificateRequest: {}", api::message(.0))]
+    Create(#[source] Box<kube::Error>),
+    #[error("PodCertificateRequest {0} was deleted without an answer: check that its signer runs")]
+    Deleted(String),
 }
 
 /// Why a volume is not ready, as the reason and message of an Event.

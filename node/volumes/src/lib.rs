@@ -20,7 +20,9 @@ mod local;
 mod local_path;
 mod nfs;
 mod ownership;
+mod pem;
 mod plugins;
+mod pod_certificates;
 mod pod_size;
 mod propagation;
 mod release;
@@ -29,6 +31,7 @@ pub mod selinux;
 mod subpath;
 mod tmpfs;
 mod tokens;
+mod trust_bundle;
 mod unmount;
 mod usage;
 
@@ -50,7 +53,7 @@ use node_core::events::Recorder;
 use node_core::fieldref::NodeFields;
 use node_core::objects::Sources;
 use node_core::{metrics, mounts, removal, spec};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use claims::Claims;
@@ -58,6 +61,7 @@ use csi::CsiNode;
 use driver::{Driver, Drivers};
 use error::Failure;
 pub use kubelet_dir::KubeletDir;
+use pod_certificates::PodCertificates;
 use request::Request;
 
 pub use claims::Published;
@@ -118,16 +122,19 @@ pub struct Volumes {
     kubelet_dir: KubeletDir,
     pods_dir: PathBuf,
     tokens: Arc<Tokens>,
+    certificates: PodCertificates,
     drivers: Arc<Drivers>,
     claims: Arc<Claims>,
     csi_node: Arc<CsiNode>,
 }
 
 impl Volumes {
-    /// Volumes below `agent_dir`, as an earlier run of the agent has left them. `node` is this node's object.
+    /// Volumes below `agent_dir`, as an earlier run of the agent has left them. `node` is this node's object. `offline` gets the
+    /// certificates of pods, unless the node stores nothing for a start without masters.
     pub fn open(
         agent_dir: &Path,
         client: kube::Client,
+        offline: Option<node_offline::Store>,
         recorder: Recorder,
         node: watch::Receiver<Arc<Node>>,
         stop: &CancellationToken,
@@ -138,6 +145,8 @@ impl Volumes {
         for (name, driver) in built_in() {
             drivers.add(name, driver);
         }
+        let certificates =
+            PodCertificates::new(client.clone(), offline, recorder.clone(), node.clone());
         let claims = Claims {
             client: client.clone(),
             recorder,
@@ -154,6 +163,7 @@ impl Volumes {
             pods_dir: kubelet_dir.pods(),
             kubelet_dir,
             tokens,
+            certificates,
             drivers,
             claims: Arc::new(claims),
             csi_node: Arc::new(CsiNode::new(client, node)),
@@ -208,6 +218,12 @@ impl Volumes {
         entries
             .map(|e| e.file_name().to_string_lossy().into_owned())
             .collect()
+    }
+
+    /// Starts to request and renew the certificates of the pod's projected volumes. `changed` is notified of each new one.
+    pub fn request_certificates(&self, pod: &Pod, changed: &Arc<Notify>) {
+        self.certificates
+            .track(pod, &self.pod_dir(spec::uid(pod)), changed);
     }
 
     /// Sets up all volumes that the pod's containers use, or brings their content up to date. The volumes are handled concurrently.

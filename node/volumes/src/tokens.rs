@@ -119,6 +119,7 @@ impl Tokens {
         let api: Api<ServiceAccount> = Api::namespaced(self.client.clone(), spec::namespace(pod));
         let request = TokenRequest {
             spec: Some(TokenRequestSpec {
+                attestations: None,
                 audiences: (!audience.is_empty()).then(|| vec![audience.to_string()]),
                 expiration_seconds: Some(seconds),
                 bound_object_ref: Some(BoundObjectReference {

@@ -7,6 +7,7 @@ use super::{OperationError, Volumes, blocking};
 impl Volumes {
     /// Has the drivers unpublish the pod's volumes. The next set-up brings them back.
     pub async fn unmount(&self, uid: &str) -> Result<(), OperationError> {
+        self.certificates.forget(uid);
         let parts = self.pod_dir(uid).join("volume-subpaths");
         // A driver could not let go of a volume of which a part is mounted elsewhere.
         blocking(move || Ok(mounts::unmount_below(&parts)?)).await?;

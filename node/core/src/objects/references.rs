@@ -15,6 +15,8 @@ pub struct References {
     pub config_maps: BTreeSet<String>,
     pub secrets: BTreeSet<String>,
     pub claims: BTreeSet<String>,
+    /// Whether a volume projects ClusterTrustBundles, which are cluster-scoped and may be selected by labels.
+    pub has_trust_bundles: bool,
 }
 
 /// Returns the names of all ConfigMaps, Secrets and claims that the pod refers to.
@@ -62,6 +64,7 @@ pub fn references(pod: &Pod) -> References {
             found
                 .secrets
                 .extend(source.secret.as_ref().map(|s| s.name.clone()));
+            found.has_trust_bundles |= source.cluster_trust_bundle.is_some();
         }
     }
     let pull = pod

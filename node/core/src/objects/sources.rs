@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Secret};
 use node_network::{ServiceCache, ServiceInfo};
 use tokio::sync::Notify;
 
 use super::references::{References, references};
+use super::trust_bundles::TrustBundles;
 use super::{CacheError, Objects};
 use crate::spec;
 
@@ -20,15 +22,18 @@ pub struct Sources {
     pub config_maps: BTreeMap<String, Arc<ConfigMap>>,
     pub secrets: BTreeMap<String, Arc<Secret>>,
     pub claims: BTreeMap<String, Arc<PersistentVolumeClaim>>,
+    /// All ClusterTrustBundles, if the pod mounts any.
+    pub trust_bundles: Vec<Arc<ClusterTrustBundle>>,
     /// Services of the pod's namespace, and `kubernetes` of the default one.
     pub services: Vec<Arc<ServiceInfo>>,
 }
 
-/// Services, and the ConfigMaps, Secrets and claims that this node's pods refer to.
+/// Services, and the ConfigMaps, Secrets, claims and ClusterTrustBundles that this node's pods refer to.
 pub struct SourceCache {
     config_maps: Objects<ConfigMap>,
     secrets: Objects<Secret>,
     claims: Objects<PersistentVolumeClaim>,
+    trust_bundles: TrustBundles,
     services: Arc<ServiceCache>,
 }
 
@@ -38,6 +43,7 @@ impl SourceCache {
             config_maps: Objects::new(client.clone()),
             secrets: Objects::new(client.clone()),
             claims: Objects::new(client.clone()),
+            trust_bundles: TrustBundles::new(client.clone()),
             services,
         }
     }
@@ -50,6 +56,9 @@ impl SourceCache {
             .hold(uid, namespace, &found.config_maps, changed);
         self.secrets.hold(uid, namespace, &found.secrets, changed);
         self.claims.hold(uid, namespace, &found.claims, changed);
+        if found.has_trust_bundles {
+            self.trust_bundles.hold(uid, changed);
+        }
     }
 
     /// Ends the watches that no other pod needs.
@@ -57,6 +66,7 @@ impl SourceCache {
         self.config_maps.release(uid);
         self.secrets.release(uid);
         self.claims.release(uid);
+        self.trust_bundles.release(uid);
     }
 
     /// The objects that a pod refers to, as they are now. The pod must be registered.
@@ -65,6 +75,7 @@ impl SourceCache {
             config_maps,
             secrets,
             claims,
+            has_trust_bundles,
         } = references(pod);
         let namespace = spec::namespace(pod);
         let mut sources = Sources::default();
@@ -82,6 +93,9 @@ impl SourceCache {
             if let Some(found) = self.claims.get(namespace, &name).await? {
                 sources.claims.insert(name, found);
             }
+        }
+        if has_trust_bundles {
+            sources.trust_bundles = self.trust_bundles.all().await?;
         }
         // Variables of services must be complete from a container's first start on.
         let mut progress = self.services.progress();

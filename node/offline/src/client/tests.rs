@@ -4,9 +4,10 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::StreamExt;
+use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
 use k8s_openapi::api::core::v1::{ConfigMap, ServiceAccount};
 use kube::Api;
-use kube::runtime::watcher::watch_object;
+use kube::runtime::watcher::{watch_object, watcher};
 use tokio::time::timeout;
 
 use super::*;
@@ -121,4 +122,35 @@ async fn a_token_is_replayed_only_for_its_pod_and_audience() {
     );
     assert_eq!(ask("b", "vault").await, None);
     assert_eq!(ask("a", "api").await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_list_of_trust_bundles_is_replayed_with_the_changes_that_were_watched() {
+    let bundle = |name: &str| json!({"metadata": {"name": name, "resourceVersion": "1"}, "spec": {"trustBundle": ""}});
+    for (kind, name, expected) in [
+        ("ADDED", "c", "abc"),
+        ("MODIFIED", "b", "ab"),
+        ("DELETED", "a", "b"),
+    ] {
+        let list =
+            json!({"metadata": {"resourceVersion": "1"}, "items": [bundle("a"), bundle("b")]});
+        let event = json!({"type": kind, "object": bundle(name)});
+        let (client, offline) = node(vec![(200, list), (200, event)]);
+        let api = Api::<ClusterTrustBundle>::all(client);
+        // The start of the list, its two objects, its end, and the event.
+        assert_eq!(
+            watcher(api.clone(), Default::default())
+                .take(5)
+                .count()
+                .await,
+            5
+        );
+        offline.send_replace(true);
+        let replayed = api.list(&Default::default()).await.unwrap();
+        let names: String = replayed
+            .into_iter()
+            .filter_map(|bundle| bundle.metadata.name)
+            .collect();
+        assert_eq!(names, expected, "{kind}");
+    }
 }

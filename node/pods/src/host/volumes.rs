@@ -35,6 +35,7 @@ impl Volumes for HostVolumes {
 
     fn watch_objects(&self, pod: &Pod, changed: &Arc<Notify>) {
         self.sources.register(pod, changed);
+        self.volumes.request_certificates(pod, changed);
     }
 
     async fn set_up(&self, pod: &Pod) -> Result<Mounted, VolumeError> {

@@ -164,6 +164,7 @@ impl CsiNode {
             let mut drivers = Vec::new();
             change(&mut drivers);
             let node = CSINode {
+                status: None,
                 metadata: ObjectMeta {
                     name: Some(name.clone()),
                     owner_references: Some(vec![OwnerReference {

@@ -1,0 +1,21 @@
+//! Rewrites certificates in PEM without the comments and headers around them. Pure.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+
+/// The bytes that fill one line of 64 characters.
+const LINE_BYTES: usize = 48;
+
+/// Returns each certificate of the text as one PEM block.
+pub(crate) fn certificates(text: &str) -> impl Iterator<Item = String> {
+    let parsed = CertificateDer::pem_slice_iter(text.as_bytes()).map_while(Result::ok);
+    parsed.map(|der| {
+        let lines: String = der
+            .chunks(LINE_BYTES)
+            .map(|line| STANDARD.encode(line) + "\n")
+            .collect();
+        format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
+    })
+}

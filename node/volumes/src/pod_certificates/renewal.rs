@@ -1,0 +1,129 @@
+//! The task that gets the certificate of one source, renews it in time, and warns if it cannot.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{Either, select};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Pod, PodCertificateProjection};
+use node_core::events::Recorder;
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+
+use super::Credential;
+use super::request::Requests;
+use crate::error::CertificateError;
+
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
+/// The shortest time between two certificates. On a node whose clock is far ahead, each certificate is due at once.
+const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
+/// The longest time between two looks at the wall clock.
+const CLOCK_PERIOD: Duration = Duration::from_secs(60);
+
+#[derive(Clone)]
+pub(super) enum State {
+    /// There is no certificate yet. Holds the error of the last attempt, if that failed.
+    Waiting(Option<Arc<CertificateError>>),
+    Issued(Arc<Credential>),
+    /// There is no certificate, and there will be none.
+    Refused(Arc<CertificateError>),
+}
+
+pub(super) struct Renewal {
+    pub(super) requests: Arc<Requests>,
+    pub(super) recorder: Recorder,
+    pub(super) pod: Pod,
+    pub(super) source: PodCertificateProjection,
+    pub(super) state: watch::Sender<State>,
+    pub(super) changed: Arc<Notify>,
+    pub(super) check_clock: Arc<Notify>,
+}
+
+impl Renewal {
+    /// Runs until a request is refused. That is final, as in the kubelet, but a certificate that the pod has stays in use.
+    pub(super) async fn run(self) {
+        loop {
+            let current = match &*self.state.borrow() {
+                State::Issued(credential) => Some(credential.clone()),
+                _ => None,
+            };
+            if let Some(current) = &current {
+                self.sleep_until(current.refresh_at).await;
+            }
+            let warnings = Box::pin(self.warn_while_late(current.as_deref()));
+            let (result, warnings) = match select(Box::pin(self.obtain()), warnings).await {
+                Either::Left((result, warnings)) => (result, Some(warnings)),
+                Either::Right(((), request)) => (request.await, None),
+            };
+            match result {
+                Ok(credential) => self.publish(State::Issued(Arc::new(credential))),
+                Err(error) => {
+                    let is_denied = matches!(
+                        error,
+                        CertificateError::Refused {
+                            is_denied: true,
+                            ..
+                        }
+                    );
+                    let reason = if is_denied { "Denied" } else { "Failed" };
+                    self.recorder
+                        .warning(&self.pod, None, reason, error.to_string());
+                    if current.is_none() {
+                        self.publish(State::Refused(Arc::new(error)));
+                    }
+                    if let Some(warnings) = warnings {
+                        warnings.await;
+                    }
+                    return;
+                }
+            }
+            sleep(MIN_RENEWAL_INTERVAL).await;
+        }
+    }
+
+    fn publish(&self, state: State) {
+        self.state.send_replace(state);
+        self.changed.notify_one();
+    }
+
+    /// Gets a certificate for a new key. Every failure is retried, unless it is the signer's answer.
+    async fn obtain(&self) -> Result<Credential, CertificateError> {
+        let key = self
+            .requests
+            .generate_key(self.source.key_type.clone())
+            .await?;
+        let mut delay = MIN_RETRY_DELAY;
+        loop {
+            let error = match self.requests.ask(&self.pod, &self.source, &key).await {
+                result @ (Ok(_) | Err(CertificateError::Refused { .. })) => return result,
+                Err(error) => error,
+            };
+            // Before the first certificate, the volume's Event shows the error.
+            if matches!(*self.state.borrow(), State::Waiting(_)) {
+                self.state
+                    .send_replace(State::Waiting(Some(Arc::new(error))));
+            } else {
+                let message = format!("Failed to renew a pod certificate: {error}");
+                self.recorder
+                    .warning(&self.pod, None, "FailedCertificateRefresh", message);
+            }
+            sleep(delay).await;
+            delay = (delay * 2).min(MAX_RETRY_DELAY);
+        }
+    }
+
+    async fn warn_while_late(&self, current: Option<&Credential>) {
+        let Some(current) = current else { return };
+        for (at, reason, message) in current.warnings() {
+            self.sleep_until(at).await;
+            self.recorder.warning(&self.pod, None, reason, message);
+        }
+    }
+
+    async fn sleep_until(&self, at: Timestamp) {
+        while let Ok(left) = Duration::try_from(at.duration_since(Timestamp::now())) {
+            let _ = timeout(left.min(CLOCK_PERIOD), self.check_clock.notified()).await;
+        }
+    }
+}
