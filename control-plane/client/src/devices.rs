@@ -4,8 +4,8 @@
 
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{
-    AllocationResult, DeviceRequestAllocationResult, DeviceTaint, DeviceToleration, ResourceClaim,
-    ResourceClaimConsumerReference,
+    AllocationResult, DeviceClaim, DeviceRequestAllocationResult, DeviceTaint, DeviceTaintRule,
+    DeviceToleration, ResourceClaim, ResourceClaimConsumerReference,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
@@ -91,6 +91,11 @@ pub fn owner_reference(pod: &Pod) -> OwnerReference {
     }
 }
 
+/// Returns what the claim asks for, `spec.devices`.
+pub fn device_claim(claim: &ResourceClaim) -> Option<&DeviceClaim> {
+    claim.spec.as_ref()?.devices.as_ref()
+}
+
 pub fn allocation(claim: &ResourceClaim) -> Option<&AllocationResult> {
     claim.status.as_ref()?.allocation.as_ref()
 }
@@ -146,4 +151,42 @@ pub fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
         value: taint.value.clone(),
     };
     corev1_helpers::tolerates(&toleration, &taint)
+}
+
+/// Returns whether the rule taints a device. A rule without a selector taints none, and one with an empty selector taints all.
+pub fn rule_selects(rule: &DeviceTaintRule, driver: &str, pool: &str, device: &str) -> bool {
+    let allows = |wanted: &Option<String>, actual: &str| {
+        wanted.as_deref().is_none_or(|wanted| wanted == actual)
+    };
+    rule.spec.device_selector.as_ref().is_some_and(|selector| {
+        allows(&selector.driver, driver)
+            && allows(&selector.pool, pool)
+            && allows(&selector.device, device)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_rule_selects_the_devices_that_match_all_fields_of_its_selector() {
+        let table = [
+            (json!(null), false),
+            (json!({}), true),
+            (json!({"driver": "a", "pool": "b", "device": "c"}), true),
+            (json!({"driver": "x"}), false),
+            (json!({"driver": "a", "pool": "x"}), false),
+            (json!({"device": "x"}), false),
+        ];
+        for (selector, expected) in table {
+            let rule = serde_json::from_value(
+                json!({"metadata": {}, "spec": {"deviceSelector": selector}}),
+            )
+            .unwrap();
+            assert_eq!(rule_selects(&rule, "a", "b", "c"), expected, "{selector}");
+        }
+    }
 }

@@ -21,8 +21,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api_client::{Change, EventType, Informer, ObjectKey, is_conflict, is_not_found};
-use api_machinery::{LabelSelector, Quantity};
+use api_machinery::{LabelSelector, Quantity, Status};
 use async_trait::async_trait;
+use features::Gate;
 use k8s_openapi::api::autoscaling::v2::{
     HPAScalingRules, HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec, MetricStatus,
 };
@@ -33,6 +34,7 @@ use parking_lot::Mutex;
 use crate::context::{Context, Controller, Queue};
 use crate::error::Outcome;
 use crate::options::AutoscalingOptions;
+use crate::support::Meta;
 use calculate::{ReplicaCalculator, Tolerances};
 use evaluate::{Evaluation, Failure, Proposal};
 use history::{Bounds, History};
@@ -49,7 +51,16 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     });
     let later = resyncs.clone();
     scalers.on_change(move |change| match change {
-        Change::Applied { new, .. } => later.next(ObjectKey::of(new.as_ref())),
+        Change::Applied { old, new } => {
+            let is_new_spec = old
+                .as_ref()
+                .is_none_or(|old| old.generation() != new.generation());
+            if is_new_spec && features::enabled(Gate::HPAGeneration) {
+                later.queue.add(ObjectKey::of(new.as_ref()));
+            } else {
+                later.next(ObjectKey::of(new.as_ref()));
+            }
+        }
         // What is remembered of it goes at once.
         Change::Deleted(last) => later.queue.add(ObjectKey::of(last.as_ref())),
     });
@@ -60,6 +71,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         pods: context.informer(),
         kinds: Kinds::default(),
         past: Mutex::default(),
+        superseded: Mutex::default(),
         selectors: Mutex::default(),
     })
 }
@@ -90,6 +102,8 @@ struct Autoscaling {
     pods: Informer<Pod>,
     kinds: Kinds,
     past: Mutex<HashMap<ObjectKey, History>>,
+    /// The resourceVersion of each autoscaler that this controller's last write of the status replaced.
+    superseded: Mutex<HashMap<ObjectKey, Option<String>>>,
     /// The last seen pod selector of each autoscaler's target.
     selectors: Mutex<selectors::Selectors>,
 }
@@ -101,8 +115,13 @@ impl Controller for Autoscaling {
         let Some(scaler) = self.scalers.get(key) else {
             self.past.lock().remove(key);
             self.selectors.lock().remove(key);
+            self.superseded.lock().remove(key);
             return Ok(());
         };
+        if self.superseded.lock().get(key) == Some(&scaler.metadata.resource_version) {
+            // The informer does not show the last status yet. Its arrival sets the next timer.
+            return Ok(());
+        }
         let mut report = Report::new(scaler.clone(), self.context.now());
         let started = Instant::now();
         let scaled = self.scale(key, &scaler, &mut report).await;
@@ -127,9 +146,10 @@ enum Start {
     Measure,
 }
 
-fn start_of(current: i32, min: i32, max: i32) -> Start {
+/// `was_scaled_to_zero` says whether the autoscaler itself took the last replica away.
+fn start_of(current: i32, min: i32, max: i32, was_scaled_to_zero: bool) -> Start {
     match current {
-        0 => Start::Disabled,
+        0 if !was_scaled_to_zero => Start::Disabled,
         current if current > max => {
             Start::Into(max, "Current number of replicas above Spec.MaxReplicas")
         }
@@ -158,6 +178,12 @@ impl Autoscaling {
             // Changed or deleted meanwhile: the next round sees it.
             Err(status) if is_conflict(&status) || is_not_found(&status) => {}
             Err(status) => self.event(scaler, "FailedUpdateStatus", &status.message),
+            Ok(written)
+                if written.metadata.resource_version != scaler.metadata.resource_version =>
+            {
+                let old = scaler.metadata.resource_version.clone();
+                self.superseded.lock().insert(ObjectKey::of(&written), old);
+            }
             Ok(_) => {}
         }
     }
@@ -184,34 +210,36 @@ impl Autoscaling {
         let now = self.context.now();
         self.remember(key, |past| past.begin(current, now));
         let min = spec.min_replicas.unwrap_or(1);
-        let (desired, why, metrics) = match start_of(current, min, spec.max_replicas) {
-            Start::Disabled => {
-                let message = "scaling is disabled since the replica count of the target is zero";
-                report.set(ACTIVE, false, "ScalingDisabled", message);
-                report.replicas(current, Some(0), None);
-                return Ok(Ordering::Equal);
-            }
-            Start::Into(bound, why) => (bound, why.to_owned(), None),
-            Start::Measure => {
-                let measured = self.measure(key, scaler, spec, &target, report).await;
-                let (recommended, metric, metrics) = measured.inspect_err(|why| {
-                    self.event(scaler, "FailedComputeMetricsReplicas", why);
-                })?;
-                let bounds = Bounds {
-                    min,
-                    max: spec.max_replicas,
-                    behavior: spec.behavior.as_ref(),
-                    down_window: window(&self.context.options.autoscaling),
-                };
-                let desired = self.hold(key, current, recommended, bounds, report);
-                let why = if recommended < current {
-                    "All metrics below target".to_owned()
-                } else {
-                    format!("{metric} above target")
-                };
-                (desired, why, Some(metrics))
-            }
-        };
+        let (desired, why, metrics) =
+            match start_of(current, min, spec.max_replicas, report.is_scaled_to_zero()) {
+                Start::Disabled => {
+                    let message =
+                        "scaling is disabled since the replica count of the target is zero";
+                    report.set(ACTIVE, false, "ScalingDisabled", message);
+                    report.replicas(current, Some(0), None);
+                    return Ok(Ordering::Equal);
+                }
+                Start::Into(bound, why) => (bound, why.to_owned(), None),
+                Start::Measure => {
+                    let measured = self.measure(key, scaler, spec, &target, report).await;
+                    let (recommended, metric, metrics) = measured.inspect_err(|why| {
+                        self.event(scaler, "FailedComputeMetricsReplicas", why);
+                    })?;
+                    let bounds = Bounds {
+                        min,
+                        max: spec.max_replicas,
+                        behavior: spec.behavior.as_ref(),
+                        down_window: window(&self.context.options.autoscaling),
+                    };
+                    let desired = self.hold(key, current, recommended, bounds, report);
+                    let why = if recommended < current {
+                        "All metrics below target".to_owned()
+                    } else {
+                        format!("{metric} above target")
+                    };
+                    (desired, why, Some(metrics))
+                }
+            };
         if desired == current {
             report.replicas(current, Some(current), metrics);
             return Ok(Ordering::Equal);
@@ -235,7 +263,7 @@ impl Autoscaling {
         why: &str,
         report: &mut Report,
     ) -> Result<(), String> {
-        if let Err(status) = target.set(&self.context.client, desired).await {
+        if let Err(status) = self.set_replicas(target, desired, report).await {
             let error = status.message;
             let message = format!("New size: {desired}; reason: {why}; error: {error}");
             self.event(scaler, "FailedRescale", &message);
@@ -251,6 +279,31 @@ impl Autoscaling {
         let recorder = &self.context.recorder;
         recorder.record(scaler, EventType::Normal, "SuccessfulRescale", message);
         Ok(())
+    }
+
+    /// Writes the target's number of replicas. The condition `ScaledToZero` is written first, because without it a target at zero counts
+    /// as paused by its owner: a conflict or a new leader between the two writes would leave it there for good.
+    async fn set_replicas(
+        &self,
+        target: &mut Target,
+        desired: i32,
+        report: &mut Report,
+    ) -> Result<(), Status> {
+        let (client, current) = (&self.context.client, target.wanted());
+        report.set_scaled_to_zero(desired == 0);
+        let written = async {
+            if desired == 0 {
+                let written = client.update_status(&report.object()).await?;
+                report.continue_from(written);
+            }
+            target.set(client, desired).await
+        };
+        let written = written.await;
+        // A write that timed out may have taken effect.
+        if written.is_err() {
+            report.set_scaled_to_zero(current == 0 || desired == 0);
+        }
+        written
     }
 
     /// Applies stabilization and scaling limits to a recommendation, and returns the number of replicas allowed now.

@@ -1,17 +1,20 @@
 //! The CertificateSigningRequest controllers: they approve the requests that nodes make for themselves, sign approved requests, and delete
 //! old ones.
 //!
-//! These are three controllers over one kind. `request` parses a request, and `signing` builds the certificate.
+//! These are three controllers over one kind. `request` parses a request, and `signing` builds the certificate. Beside them,
+//! `trust_bundle` publishes the CA, and `pod_request_cleaner` deletes old PodCertificateRequests.
 //!
 //! Upstream: `pkg/controller/certificates`.
 
 mod approval;
 mod cleaner;
 mod node_names;
+mod pod_request_cleaner;
 mod request;
 mod serving_names;
 mod signing;
 mod subject;
+mod trust_bundle;
 
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 
@@ -19,8 +22,10 @@ pub(crate) use approval::{
     start_client as start_client_approval, start_serving as start_serving_approval,
 };
 pub(crate) use cleaner::start as start_cleaning;
+pub(crate) use pod_request_cleaner::start as start_pod_request_cleaning;
 pub use serving_names::MASTER_NAMES;
 pub(crate) use signing::start as start_signing;
+pub(crate) use trust_bundle::start as start_trust_bundle;
 
 const API_CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";

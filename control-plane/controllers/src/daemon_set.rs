@@ -71,7 +71,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
 }
 
 fn selector(set: &DaemonSet) -> Outcome<Selector> {
-    Selector::new(set.spec.as_ref().map(|s| &s.selector))
+    Selector::new(Some(&set.spec.selector))
 }
 
 struct DaemonSetController {
@@ -157,11 +157,7 @@ impl DaemonSetController {
         set: &DaemonSet,
         history: &[Arc<ControllerRevision>],
     ) -> Outcome<Arc<ControllerRevision>> {
-        let template = set
-            .spec
-            .as_ref()
-            .map(|s| s.template.clone())
-            .unwrap_or_default();
+        let template = set.spec.template.clone();
         let collision_count = set.status.as_ref().and_then(|s| s.collision_count);
         match ensure_current(
             &self.context.client,
@@ -294,7 +290,7 @@ impl DaemonSetController {
         node: &str,
         hash: &str,
     ) -> Result<(), api_machinery::Status> {
-        let Some(spec) = &set.spec else { return Ok(()) };
+        let spec = &set.spec;
         let mut pod = pod_from_template(&spec.template, set.namespace(), owner_reference(set));
         pod.metadata.generate_name = Some(format!("{}-", set.name()));
         let labels = pod.metadata.labels.get_or_insert_default();
@@ -321,11 +317,7 @@ impl DaemonSetController {
         current: &ControllerRevision,
         pods: &[Arc<Pod>],
     ) -> Outcome {
-        let limit = set
-            .spec
-            .as_ref()
-            .and_then(|s| s.revision_history_limit)
-            .unwrap_or(10);
+        let limit = set.spec.revision_history_limit.unwrap_or(10);
         let used = |revision: &ControllerRevision| {
             let hash = revision_hash(revision);
             revision.uid() == current.uid()

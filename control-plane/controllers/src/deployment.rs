@@ -70,7 +70,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
 }
 
 fn selector(deployment: &Deployment) -> Outcome<Selector> {
-    Selector::new(deployment.spec.as_ref().map(|s| &s.selector))
+    Selector::new(Some(&deployment.spec.selector))
 }
 
 /// The number of rolling update steps that can be taken without waiting for pod changes: scale up, scale down, and scale up into the freed

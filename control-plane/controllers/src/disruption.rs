@@ -278,12 +278,12 @@ impl DisruptionController {
             let deployment =
                 controller_of(set.as_ref()).and_then(|o| resolve(&deployments, namespace, o));
             return match deployment {
-                Some(d) => found(d.uid(), d.spec.as_ref().and_then(|s| s.replicas)),
-                None => found(set.uid(), set.spec.as_ref().and_then(|s| s.replicas)),
+                Some(d) => found(d.uid(), d.spec.replicas),
+                None => found(set.uid(), set.spec.replicas),
             };
         }
         if let Some(set) = resolve(&self.context.informer::<StatefulSet>(), namespace, owner) {
-            return found(set.uid(), set.spec.as_ref().and_then(|s| s.replicas));
+            return found(set.uid(), set.spec.replicas);
         }
         let controllers = self.context.informer::<ReplicationController>();
         if let Some(c) = resolve(&controllers, namespace, owner) {

@@ -36,6 +36,7 @@ mod service_account;
 mod service_cidr;
 mod services;
 mod stateful_set;
+mod storage_migration;
 mod support;
 mod table;
 mod taint_eviction;

@@ -95,7 +95,7 @@ const NAMES: &[(&str, &str)] = &[
     ("serviceaccount-controller", "serviceaccount"),
     ("serviceaccount-token-controller", "serviceaccount-token"),
     ("statefulset-controller", "statefulset"),
-    ("storage-version-migrator-controller", ""),
+    ("storage-version-migrator-controller", "svm"),
     (
         "storageversion-garbage-collector-controller",
         "storage-version-gc",

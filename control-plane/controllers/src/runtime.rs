@@ -56,7 +56,9 @@ async fn run(
     // The parts report here. What they reported ends with the term.
     let parts = Health::default();
     let panics = Arc::new(Panics::new(parts.check("reconcile", FIX)));
-    let wanted = || rows.iter().filter(|row| options.controllers.runs(row.name));
+    let is_wanted =
+        |row: &&Row| options.controllers.runs(row.name) && row.gate.is_none_or(features::enabled);
+    let wanted = || rows.iter().filter(is_wanted);
     for row in wanted() {
         let user = if row.identity.contains(':') {
             User::component(row.identity)

@@ -74,7 +74,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
 }
 
 fn selector(set: &StatefulSet) -> Outcome<Selector> {
-    Selector::new(set.spec.as_ref().map(|s| &s.selector))
+    Selector::new(Some(&set.spec.selector))
 }
 
 struct StatefulSetController {
@@ -115,8 +115,14 @@ impl Controller for StatefulSetController {
         };
         let (mut failure, mut deleted) = (None, HashSet::new());
         for action in actions {
+            if failure.is_some() && !plan::follows_failed_creation(set, &action) {
+                continue;
+            }
             if let Err(error) = self.carry_out(set, &revisions, &action).await {
                 failure = Some(error);
+                if matches!(action, Action::Create { .. }) {
+                    continue;
+                }
                 break;
             }
             if let Action::Delete(pod) = action {
@@ -141,11 +147,7 @@ impl StatefulSetController {
         set: &StatefulSet,
         history: &[Arc<ControllerRevision>],
     ) -> Outcome<Revisions> {
-        let template = set
-            .spec
-            .as_ref()
-            .map(|s| s.template.clone())
-            .unwrap_or_default();
+        let template = set.spec.template.clone();
         let collision_count = set.status.as_ref().and_then(|s| s.collision_count);
         let update = match ensure_current(
             &self.context.client,
@@ -380,11 +382,7 @@ impl StatefulSetController {
         pods: &[Arc<Pod>],
         revisions: &Revisions,
     ) -> Outcome {
-        let limit = set
-            .spec
-            .as_ref()
-            .and_then(|s| s.revision_history_limit)
-            .unwrap_or(10);
+        let limit = set.spec.revision_history_limit.unwrap_or(10);
         let used = |revision: &ControllerRevision| {
             let name = revision.name();
             name == revisions.current.name()

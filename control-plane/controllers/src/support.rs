@@ -7,6 +7,7 @@
 mod adoption;
 mod backoff;
 mod batching;
+pub(crate) mod conditions;
 mod expectations;
 mod finalizers;
 mod hash;
@@ -39,6 +40,11 @@ pub(crate) use routing::{
 };
 pub(crate) use scaled::scaled_value;
 pub(crate) use turns::join_in_turns;
+
+/// Returns whether the cluster's version has a change that Kubernetes made in `version` without a feature gate.
+pub(crate) fn since(version: features::KubernetesVersion) -> bool {
+    features::current().version() >= version
+}
 
 /// Returns `None` for zero, because upstream's encoding omits zero counts from a status.
 pub(crate) fn nonzero(count: i32) -> Option<i32> {

@@ -4,6 +4,8 @@
 
 use std::sync::Arc;
 
+use features::Gate;
+
 use crate::context::{Context, Controller, Queue};
 
 /// One controller's row in the table of controllers.
@@ -12,6 +14,8 @@ pub(crate) struct Row {
     pub(crate) name: &'static str,
     /// The service account in `kube-system` as which the controller acts, or a user name if it contains a colon.
     pub(crate) identity: &'static str,
+    /// The feature gate without which the controller does not start.
+    pub(crate) gate: Option<Gate>,
     /// The number of keys that are reconciled concurrently.
     pub(crate) workers: usize,
     /// The function that registers the controller's event handlers and returns the controller.
@@ -19,6 +23,13 @@ pub(crate) struct Row {
 }
 
 impl Row {
+    const fn behind(self, gate: Gate) -> Self {
+        Self {
+            gate: Some(gate),
+            ..self
+        }
+    }
+
     /// The component that its events name, which upstream does not always derive from the identity.
     pub(crate) fn event_source(&self) -> &'static str {
         match self.name {
@@ -44,6 +55,7 @@ const fn row(
     Row {
         name,
         identity,
+        gate: None,
         workers,
         start,
     }
@@ -322,4 +334,32 @@ pub(crate) const ROWS: &[Row] = &[
         2,
         crate::volumes::local::start_capacity,
     ),
+    row(
+        "persistentvolumeclaim-protection-controller",
+        "pvc-protection-controller",
+        4,
+        crate::volumes::unused::start,
+    )
+    .behind(Gate::PersistentVolumeClaimUnusedSinceTime),
+    row(
+        "kube-apiserver-serving-clustertrustbundle-publisher-controller",
+        "kube-apiserver-serving-clustertrustbundle-publisher",
+        1,
+        crate::certificates::start_trust_bundle,
+    )
+    .behind(Gate::ClusterTrustBundle),
+    row(
+        "podcertificaterequest-cleaner-controller",
+        "podcertificaterequestcleaner",
+        1,
+        crate::certificates::start_pod_request_cleaning,
+    )
+    .behind(Gate::PodCertificateRequest),
+    row(
+        "storage-version-migrator-controller",
+        "storage-version-migrator-controller",
+        5,
+        crate::storage_migration::start,
+    )
+    .behind(Gate::StorageVersionMigrator),
 ];

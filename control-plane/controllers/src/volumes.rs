@@ -14,5 +14,6 @@ mod latest;
 pub(crate) mod local;
 pub(crate) mod protection;
 mod provision;
+pub(crate) mod unused;
 
 pub(crate) use api_client::storage::local::DRIVER as LOCAL_DRIVER;

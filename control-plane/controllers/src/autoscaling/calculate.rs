@@ -296,7 +296,12 @@ fn request(pod: &Pod, container: &str, resource: &str) -> Result<i64, String> {
     let of_pod = spec.resources.iter().flat_map(|r| &r.requests);
     if container.is_empty() && of_pod.flatten().any(|(name, _)| is_pod_level(name)) {
         // Its containers need no requests then.
-        let requests = pod_requests(&TypedPod::new(pod), Options::default());
+        // The usage that is compared with them has no overhead either.
+        let options = Options {
+            exclude_overhead: true,
+            ..Options::default()
+        };
+        let requests = pod_requests(&TypedPod::new(pod), options);
         let request = requests.get(resource).map(|amount| amount.milli_value());
         return request.ok_or_else(|| {
             format!(

@@ -263,7 +263,7 @@ fn a_pod_with_requests_of_its_own_needs_none_in_its_containers() {
         "resources": {"requests": {"cpu": "3"}}, "overhead": {"cpu": "250m"},
         "containers": [{"name": "main", "resources": {"requests": {"memory": "2"}}}, {"name": "other"}]}});
     let pod: Pod = serde_json::from_value(pod).expect("a pod");
-    assert_eq!(request(&pod, "", "cpu"), Ok(3250));
+    assert_eq!(request(&pod, "", "cpu"), Ok(3000));
     assert_eq!(request(&pod, "", "memory"), Ok(2000));
     let missing = "missing pod-level request for gpu in Pod p";
     assert_eq!(request(&pod, "", "gpu"), Err(missing.to_owned()));

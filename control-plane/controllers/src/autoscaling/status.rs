@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use features::Gate;
 use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerStatus,
     MetricStatus,
@@ -14,6 +15,7 @@ use crate::support::nonzero;
 pub(super) const ABLE: &str = "AbleToScale";
 pub(super) const ACTIVE: &str = "ScalingActive";
 pub(super) const LIMITED: &str = "ScalingLimited";
+const SCALED_TO_ZERO: &str = "ScaledToZero";
 
 /// An autoscaler's status, to be written where it has changed.
 pub(super) struct Report {
@@ -69,7 +71,53 @@ impl Report {
         self.status.current_replicas = nonzero(current);
         self.status.desired_replicas = desired.unwrap_or(self.status.desired_replicas);
         self.status.current_metrics = metrics;
-        self.status.observed_generation = None;
+        self.status.observed_generation = self
+            .scaler
+            .metadata
+            .generation
+            .filter(|_| features::enabled(Gate::HPAGeneration));
+    }
+
+    /// Returns whether the autoscaler itself has scaled its target to zero.
+    pub(super) fn is_scaled_to_zero(&self) -> bool {
+        let mut conditions = self.status.conditions.iter().flatten();
+        features::enabled(Gate::HPAScaleToZero)
+            && conditions.any(|c| c.type_ == SCALED_TO_ZERO && c.status == "True")
+    }
+
+    pub(super) fn set_scaled_to_zero(&mut self, holds: bool) {
+        if !features::enabled(Gate::HPAScaleToZero) {
+            if let Some(conditions) = &mut self.status.conditions {
+                conditions.retain(|c| c.type_ != SCALED_TO_ZERO);
+            }
+        } else if holds {
+            self.set(
+                SCALED_TO_ZERO,
+                true,
+                "ScaledToZero",
+                "the HPA controller scaled the workload to zero",
+            );
+        } else {
+            self.set(
+                SCALED_TO_ZERO,
+                false,
+                "NotScaledToZero",
+                "the HPA controller did not scale the workload to zero",
+            );
+        }
+    }
+
+    /// Returns the autoscaler with the status as it is now.
+    pub(super) fn object(&self) -> HorizontalPodAutoscaler {
+        HorizontalPodAutoscaler {
+            status: Some(self.status.clone()),
+            ..(*self.scaler).clone()
+        }
+    }
+
+    /// Takes over the result of writing [`Self::object`], so that the final write does not conflict with it.
+    pub(super) fn continue_from(&mut self, written: HorizontalPodAutoscaler) {
+        self.scaler = Arc::new(written);
     }
 
     /// Records that the number of replicas was changed just now.
@@ -79,10 +127,7 @@ impl Report {
 
     /// Returns the autoscaler with its new status, or `None` if the status is unchanged.
     pub(super) fn finish(self) -> Option<HorizontalPodAutoscaler> {
-        (self.scaler.status.as_ref() != Some(&self.status)).then(|| HorizontalPodAutoscaler {
-            status: Some(self.status),
-            ..(*self.scaler).clone()
-        })
+        (self.scaler.status.as_ref() != Some(&self.status)).then(|| self.object())
     }
 }
 

@@ -53,10 +53,10 @@ fn the_metric_that_proposes_the_most_replicas_wins() {
 
 #[test]
 fn replicas_out_of_bounds_are_corrected_without_reading_metrics() {
-    assert_eq!(start_of(0, 1, 5), Start::Disabled);
-    assert_eq!(start_of(3, 1, 5), Start::Measure);
-    assert!(matches!(start_of(9, 1, 5), Start::Into(5, _)));
-    assert!(matches!(start_of(1, 2, 5), Start::Into(2, _)));
+    assert_eq!(start_of(0, 1, 5, false), Start::Disabled);
+    assert_eq!(start_of(3, 1, 5, false), Start::Measure);
+    assert!(matches!(start_of(9, 1, 5, false), Start::Into(5, _)));
+    assert!(matches!(start_of(1, 2, 5, false), Start::Into(2, _)));
 }
 
 #[test]
@@ -71,4 +71,11 @@ fn scale_up_and_scale_down_have_separate_tolerances() {
             up: 0.05
         }
     );
+}
+
+#[test]
+fn only_a_target_that_the_autoscaler_scaled_to_zero_is_scaled_up_again() {
+    assert_eq!(start_of(0, 0, 5, false), Start::Disabled);
+    assert_eq!(start_of(0, 0, 5, true), Start::Measure);
+    assert!(matches!(start_of(0, 2, 5, true), Start::Into(2, _)));
 }

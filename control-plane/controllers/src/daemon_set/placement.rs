@@ -23,11 +23,7 @@ pub(super) enum Placement {
 }
 
 pub(super) fn placement(set: &DaemonSet, node: &Node) -> Placement {
-    let mut spec = set
-        .spec
-        .as_ref()
-        .and_then(|s| s.template.spec.clone())
-        .unwrap_or_default();
+    let mut spec = set.spec.template.spec.clone().unwrap_or_default();
     let name = node.metadata.name.as_deref().unwrap_or_default();
     let elsewhere = spec
         .node_name

@@ -67,10 +67,7 @@ pub(super) fn is_updated(set: &DaemonSet, pod: &Pod, hash: &str) -> bool {
 }
 
 pub(super) fn min_ready_seconds(set: &DaemonSet) -> i32 {
-    set.spec
-        .as_ref()
-        .and_then(|s| s.min_ready_seconds)
-        .unwrap_or(0)
+    set.spec.min_ready_seconds.unwrap_or(0)
 }
 
 /// Plans which pods to create and to delete on each node.

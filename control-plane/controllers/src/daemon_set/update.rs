@@ -13,7 +13,7 @@ use crate::error::Outcome;
 use crate::support::{Meta, count, is_available, scaled_value};
 
 pub(super) fn is_rolling(set: &DaemonSet) -> bool {
-    let strategy = set.spec.as_ref().and_then(|s| s.update_strategy.as_ref());
+    let strategy = set.spec.update_strategy.as_ref();
     strategy
         .and_then(|s| s.type_.as_deref())
         .unwrap_or("RollingUpdate")
@@ -21,7 +21,7 @@ pub(super) fn is_rolling(set: &DaemonSet) -> bool {
 }
 
 fn rolling(set: &DaemonSet) -> RollingUpdateDaemonSet {
-    let strategy = set.spec.as_ref().and_then(|s| s.update_strategy.as_ref());
+    let strategy = set.spec.update_strategy.as_ref();
     strategy
         .and_then(|s| s.rolling_update.clone())
         .unwrap_or_default()

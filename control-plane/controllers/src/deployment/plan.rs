@@ -16,7 +16,7 @@ pub(super) enum Strategy {
 
 impl Strategy {
     pub(super) fn of(deployment: &Deployment) -> Self {
-        let strategy = deployment.spec.as_ref().and_then(|s| s.strategy.as_ref());
+        let strategy = deployment.spec.strategy.as_ref();
         match strategy.and_then(|s| s.type_.as_deref()) {
             Some("Recreate") => Self::Recreate,
             _ => Self::RollingUpdate,
@@ -32,24 +32,16 @@ pub(super) struct Scale {
 }
 
 pub(super) fn wanted(deployment: &Deployment) -> i32 {
-    deployment
-        .spec
-        .as_ref()
-        .and_then(|s| s.replicas)
-        .unwrap_or(1)
+    deployment.spec.replicas.unwrap_or(1)
 }
 
 pub(super) fn is_paused(deployment: &Deployment) -> bool {
-    deployment
-        .spec
-        .as_ref()
-        .and_then(|s| s.paused)
-        .unwrap_or(false)
+    deployment.spec.paused.unwrap_or(false)
 }
 
 /// Returns a ReplicaSet's desired number of replicas.
 pub(super) fn size(set: &ReplicaSet) -> i32 {
-    set.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1)
+    set.spec.replicas.unwrap_or(1)
 }
 
 /// The number of pods that a set has.
@@ -68,8 +60,9 @@ pub(super) fn available(set: &ReplicaSet) -> i32 {
 fn fence_posts(deployment: &Deployment) -> (i32, i32) {
     let rolling = deployment
         .spec
+        .strategy
         .as_ref()
-        .and_then(|s| s.strategy.as_ref()?.rolling_update.clone());
+        .and_then(|s| s.rolling_update.clone());
     let RollingUpdateDeployment {
         max_surge,
         max_unavailable,
@@ -323,10 +316,7 @@ pub(super) fn surplus_history<'a>(
     deployment: &Deployment,
     old: &'a [ReplicaSet],
 ) -> Vec<&'a ReplicaSet> {
-    let limit = deployment
-        .spec
-        .as_ref()
-        .and_then(|s| s.revision_history_limit);
+    let limit = deployment.spec.revision_history_limit;
     let Some(limit) = limit.filter(|limit| *limit != i32::MAX) else {
         return Vec::new();
     };

@@ -52,10 +52,7 @@ pub(super) fn split(
 
 /// Whether the set's template is the deployment's, the hash label aside.
 pub(super) fn is_of(set: &ReplicaSet, deployment: &Deployment) -> bool {
-    let (Some(set), Some(deployment)) = (
-        set.spec.as_ref().and_then(|s| s.template.as_ref()),
-        &deployment.spec,
-    ) else {
+    let (Some(set), deployment) = (&set.spec.template, &deployment.spec) else {
         return false;
     };
     set.spec == deployment.template.spec
@@ -84,7 +81,7 @@ pub(super) fn highest(sets: &[ReplicaSet]) -> i64 {
 
 /// The set for the deployment's template, ready to be created.
 pub(super) fn new_replica_set(deployment: &Deployment, old: &[ReplicaSet]) -> Outcome<ReplicaSet> {
-    let spec = deployment.spec.clone().unwrap_or_default();
+    let spec = deployment.spec.clone();
     let collision_count = deployment.status.as_ref().and_then(|s| s.collision_count);
     let hash = computed_hash(&spec.template, collision_count);
     let mut template = spec.template;
@@ -111,12 +108,12 @@ pub(super) fn new_replica_set(deployment: &Deployment, old: &[ReplicaSet]) -> Ou
             labels: Some(labels),
             ..ObjectMeta::default()
         },
-        spec: Some(ReplicaSetSpec {
+        spec: ReplicaSetSpec {
             replicas: Some(new_replicas(deployment, existing, 0)?),
             min_ready_seconds: spec.min_ready_seconds,
             selector,
             template: Some(template),
-        }),
+        },
         status: None,
     };
     let annotations = set.metadata.annotations.get_or_insert_default();
@@ -133,10 +130,9 @@ pub(super) fn synced(deployment: &Deployment, set: &ReplicaSet, next: i64) -> Op
         changed.metadata.annotations.get_or_insert_default(),
         next,
     );
-    if let (Some(set), Some(deployment)) = (&mut changed.spec, &deployment.spec)
-        && set.min_ready_seconds.unwrap_or(0) != deployment.min_ready_seconds.unwrap_or(0)
-    {
-        set.min_ready_seconds = deployment.min_ready_seconds;
+    let min_ready_seconds = deployment.spec.min_ready_seconds;
+    if changed.spec.min_ready_seconds.unwrap_or(0) != min_ready_seconds.unwrap_or(0) {
+        changed.spec.min_ready_seconds = min_ready_seconds;
     }
     if set.metadata.annotations.is_none()
         && changed
@@ -157,7 +153,7 @@ pub(super) fn scaled(deployment: &Deployment, set: &ReplicaSet, to: i32) -> Opti
         deployment,
         changed.metadata.annotations.get_or_insert_default(),
     );
-    changed.spec.as_mut()?.replicas = Some(to);
+    changed.spec.replicas = Some(to);
     (changed != *set).then_some(changed)
 }
 
@@ -224,7 +220,7 @@ mod tests {
         assert!(is_of(&set, &deployment));
         let hash = set.labels()[TEMPLATE_HASH].clone();
         assert_eq!(set.name(), format!("web-{hash}"));
-        let spec = set.spec.as_ref().expect("a spec");
+        let spec = &set.spec;
         assert_eq!(
             spec.selector.match_labels.as_ref().expect("labels")[TEMPLATE_HASH],
             hash
@@ -247,8 +243,6 @@ mod tests {
         let mut other = deployment.clone();
         other
             .spec
-            .as_mut()
-            .expect("a spec")
             .template
             .spec
             .as_mut()

@@ -51,12 +51,12 @@ pub(super) fn roll_back(deployment: &mut Deployment, sets: &[&ReplicaSet], to: i
 }
 
 fn restore(deployment: &mut Deployment, set: &ReplicaSet) {
-    let template = set.spec.as_ref().and_then(|s| s.template.clone());
+    let template = set.spec.template.clone();
     let mut template = template.unwrap_or_default();
     if let Some(labels) = template.metadata.as_mut().and_then(|m| m.labels.as_mut()) {
         labels.remove(TEMPLATE_HASH);
     }
-    deployment.spec.get_or_insert_default().template = template;
+    deployment.spec.template = template;
     let is_copied = |key: &str| !NOT_COPIED.contains(&key);
     let annotations = deployment.metadata.annotations.get_or_insert_default();
     annotations.retain(|key, _| !is_copied(key));

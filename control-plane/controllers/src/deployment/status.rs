@@ -46,7 +46,6 @@ pub(super) fn is_complete_as(deployment: &Deployment, status: &DeploymentStatus)
 fn deadline_seconds(deployment: &Deployment) -> Option<i32> {
     deployment
         .spec
-        .as_ref()?
         .progress_deadline_seconds
         .filter(|seconds| *seconds != i32::MAX)
 }
@@ -56,7 +55,7 @@ fn find<'a>(status: Option<&'a DeploymentStatus>, kind: &str) -> Option<&'a Depl
         .conditions
         .as_ref()?
         .iter()
-        .find(|c| c.type_ == kind)
+        .find(|c| c.type_.as_deref() == Some(kind))
 }
 
 fn has_reason(condition: Option<&DeploymentCondition>, reason: &str) -> bool {
@@ -107,8 +106,8 @@ impl Reporter {
         message: String,
     ) -> DeploymentCondition {
         DeploymentCondition {
-            type_: kind.into(),
-            status: status.into(),
+            type_: Some(kind.into()),
+            status: Some(status.into()),
             reason: Some(reason.into()),
             message: Some(message),
             last_update_time: Some(Time(self.now)),
@@ -294,7 +293,7 @@ impl Reporter {
         } else if has_progressed(deployment.status.as_ref(), status) {
             let message = format!("{subject} is progressing.");
             let mut condition = self.condition(PROGRESSING, "True", "ReplicaSetUpdated", message);
-            if let Some(current) = current.filter(|c| c.status == "True") {
+            if let Some(current) = current.filter(|c| c.status.as_deref() == Some("True")) {
                 condition.last_transition_time = current.last_transition_time.clone();
             }
             remove_condition(status, PROGRESSING);
@@ -344,7 +343,7 @@ fn replica_failure(new: Option<&ReplicaSet>, all: &[&ReplicaSet]) -> Option<Depl
             .conditions
             .as_ref()?
             .iter()
-            .find(|c| c.type_ == REPLICA_FAILURE)?
+            .find(|c| c.type_.as_deref() == Some(REPLICA_FAILURE))?
             .clone();
         Some(DeploymentCondition {
             type_: condition.type_,
@@ -376,7 +375,7 @@ fn set_condition(status: &mut DeploymentStatus, mut condition: DeploymentConditi
 
 fn remove_condition(status: &mut DeploymentStatus, kind: &str) {
     if let Some(conditions) = &mut status.conditions {
-        conditions.retain(|c| c.type_ != kind);
+        conditions.retain(|c| c.type_.as_deref() != Some(kind));
     }
 }
 
@@ -412,8 +411,8 @@ mod tests {
             .map(|c| {
                 format!(
                     "{}={} {}",
-                    c.type_,
-                    c.status,
+                    c.type_.as_deref().unwrap_or(""),
+                    c.status.as_deref().unwrap_or(""),
                     c.reason.as_deref().unwrap_or("")
                 )
             })

@@ -227,7 +227,8 @@ impl PodClaims {
 }
 
 fn from_template(pod: &Pod, entry: &str, template: &ResourceClaimTemplate) -> ResourceClaim {
-    let metadata = template.spec.metadata.clone().unwrap_or_default();
+    let template = template.spec.clone().unwrap_or_default();
+    let metadata = template.metadata.unwrap_or_default();
     let mut annotations = metadata.annotations.unwrap_or_default();
     annotations.insert(POD_CLAIM_NAME.to_owned(), entry.to_owned());
     ResourceClaim {
@@ -238,7 +239,7 @@ fn from_template(pod: &Pod, entry: &str, template: &ResourceClaimTemplate) -> Re
             owner_references: Some(vec![owner_reference(pod)]),
             ..ObjectMeta::default()
         },
-        spec: template.spec.spec.clone(),
+        spec: template.spec,
         status: None,
     }
 }

@@ -1,8 +1,11 @@
 //! Deletes pods that use a device with a NoExecute taint that their claim does not tolerate, or no longer tolerates.
 //!
+//! The taints come from ResourceSlices and from DeviceTaintRules.
 //! Time is counted from when the taint was added, so a new leader continues the countdown of the old one.
 //!
 //! Upstream: `pkg/controller/devicetainteviction`.
+
+mod rules;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,13 +27,14 @@ use crate::context::{Context, Controller, Queue, until};
 use crate::error::Outcome;
 use crate::support::{Meta, is_active, node_name};
 use crate::taint_eviction::delete_disrupted;
+use rules::Rules;
 
 /// The name of the index of ResourceSlices and allocated claims by `DRIVER/POOL`.
 const BY_POOL: &str = "pool";
 /// The name of the index of ResourceSlices with a NoExecute taint by `DRIVER/POOL`. Most pools have no such taint.
 const BY_TAINTED_POOL: &str = "tainted pool";
 
-/// Starts the device taint eviction controller. Its queue holds the keys of pods.
+/// Starts the device taint eviction controller. Its queue holds the keys of pods, and those of rules, which have no namespace.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let pods = context.informer::<Pod>();
     let claims = context.informer::<ResourceClaim>();
@@ -66,6 +70,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         }
     });
     Arc::new(DeviceTaintEviction {
+        rules: Rules::watch(context, &claims, queue),
         context: context.clone(),
         queue: queue.clone(),
         pods,
@@ -109,6 +114,7 @@ struct DeviceTaintEviction {
     pods: Informer<Pod>,
     claims: Informer<ResourceClaim>,
     slices: Informer<ResourceSlice>,
+    rules: Rules,
     /// The eviction state of each pod, with the pod's UID.
     evictions: Mutex<HashMap<ObjectKey, (String, Eviction)>>,
 }
@@ -123,6 +129,9 @@ enum Eviction {
 #[async_trait]
 impl Controller for DeviceTaintEviction {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
+        if key.namespace.is_empty() {
+            return self.report_rule(key).await;
+        }
         let known = self.evictions.lock().remove(key);
         let Some(pod) = self
             .pods
@@ -139,7 +148,17 @@ impl Controller for DeviceTaintEviction {
             recorder.record(&pod, EventType::Normal, reason, message);
         };
         let now = self.context.now();
-        let state = match self.eviction_time(&pod, now) {
+        let results = self.devices_of(&pod);
+        let by_rules = self.rules.evictions(&results, now);
+        let by_slices = results
+            .iter()
+            .filter_map(|result| self.eviction_time(result, now));
+        let earliest = by_rules.iter().map(|(_, at)| *at).chain(by_slices).min();
+        for (rule, _) in &by_rules {
+            self.queue
+                .add_after(ObjectKey::of(rule.as_ref()), rules::STATUS_PERIOD);
+        }
+        let state = match earliest {
             _ if known == Some(Eviction::Done) => Eviction::Done,
             None => {
                 if known.is_some() {
@@ -158,6 +177,7 @@ impl Controller for DeviceTaintEviction {
                     "Device Taint manager: deleting due to NoExecute taint",
                 );
                 delete_disrupted(&self.context.client, &pod, why, now).await?;
+                self.rules.count_eviction(&by_rules);
                 Eviction::Done
             }
         };
@@ -168,33 +188,49 @@ impl Controller for DeviceTaintEviction {
 }
 
 impl DeviceTaintEviction {
-    fn eviction_time(&self, pod: &Pod, now: Timestamp) -> Option<Timestamp> {
+    /// Returns the allocated devices of the claims that are reserved for the pod.
+    fn devices_of(&self, pod: &Pod) -> Vec<DeviceRequestAllocationResult> {
         let claims = claim_names(pod)
             .filter_map(|name| self.claims.get(&ObjectKey::new(pod.namespace(), name)));
         let claims: Vec<_> = claims.filter(|claim| is_reserved_for(claim, pod)).collect();
-        let times = claims
+        claims
             .iter()
             .flat_map(|claim| results(claim))
-            .filter_map(|result| {
-                let pool = pool_of_result(result);
-                let tainted = self.slices.by_index(BY_TAINTED_POOL, &pool);
-                if tainted.is_empty() {
-                    return None;
-                }
-                let all = self.slices.by_index(BY_POOL, &pool);
-                let generation = all.iter().map(|slice| slice.spec.pool.generation).max()?;
-                let current = tainted
-                    .iter()
-                    .filter(|slice| slice.spec.pool.generation == generation);
-                let mut devices = current.flat_map(|slice| slice.spec.devices.iter().flatten());
-                let taints = no_execute(devices.find(|device| device.name == result.device)?);
-                let tolerations = result.tolerations.as_deref().unwrap_or_default();
-                taints
-                    .filter_map(|taint| tolerated_until(taint, tolerations, now))
-                    .min()
-            });
-        times.min()
+            .cloned()
+            .collect()
     }
+
+    /// Returns when the taints in the device's ResourceSlice evict its pods, if ever.
+    fn eviction_time(
+        &self,
+        result: &DeviceRequestAllocationResult,
+        now: Timestamp,
+    ) -> Option<Timestamp> {
+        let pool = pool_of_result(result);
+        if self.slices.count_by_index(BY_TAINTED_POOL, &pool) == 0 {
+            return None;
+        }
+        let slices = newest(self.slices.by_index(BY_POOL, &pool));
+        let mut devices = slices
+            .iter()
+            .flat_map(|slice| slice.spec.devices.iter().flatten());
+        let taints = no_execute(devices.find(|device| device.name == result.device)?);
+        let tolerations = result.tolerations.as_deref().unwrap_or_default();
+        taints
+            .filter_map(|taint| tolerated_until(taint, tolerations, now))
+            .min()
+    }
+}
+
+/// Keeps the slices that have the newest generation of their pool.
+fn newest(mut slices: Vec<Arc<ResourceSlice>>) -> Vec<Arc<ResourceSlice>> {
+    let mut generations = HashMap::new();
+    for slice in &slices {
+        let newest = generations.entry(pool_of(slice)).or_insert(i64::MIN);
+        *newest = slice.spec.pool.generation.max(*newest);
+    }
+    slices.retain(|slice| generations[&pool_of(slice)] == slice.spec.pool.generation);
+    slices
 }
 
 /// Returns the time until which the tolerations tolerate the taint, or `None` if they do so forever.

@@ -26,19 +26,16 @@ impl Replicated for ReplicaSet {
     const COUNTS_TERMINATING: bool = true;
 
     fn replicas(&self) -> i32 {
-        self.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1)
+        self.spec.replicas.unwrap_or(1)
     }
     fn min_ready_seconds(&self) -> i32 {
-        self.spec
-            .as_ref()
-            .and_then(|s| s.min_ready_seconds)
-            .unwrap_or(0)
+        self.spec.min_ready_seconds.unwrap_or(0)
     }
     fn selector(&self) -> Outcome<Selector> {
-        Selector::new(self.spec.as_ref().map(|s| &s.selector))
+        Selector::new(Some(&self.spec.selector))
     }
     fn template(&self) -> Option<&PodTemplateSpec> {
-        self.spec.as_ref()?.template.as_ref()
+        self.spec.template.as_ref()
     }
     fn status(&self) -> ReplicaSetStatus {
         self.status.clone().unwrap_or_default()
@@ -78,8 +75,8 @@ impl Replicated for ReplicationController {
             last_transition_time: c.last_transition_time,
             message: c.message,
             reason: c.reason,
-            status: c.status,
-            type_: c.type_,
+            status: Some(c.status),
+            type_: Some(c.type_),
         };
         ReplicaSetStatus {
             available_replicas: status.available_replicas,
@@ -98,8 +95,8 @@ impl Replicated for ReplicationController {
             last_transition_time: c.last_transition_time,
             message: c.message,
             reason: c.reason,
-            status: c.status,
-            type_: c.type_,
+            status: c.status.unwrap_or_default(),
+            type_: c.type_.unwrap_or_default(),
         };
         let status = ReplicationControllerStatus {
             available_replicas: status.available_replicas,

@@ -96,12 +96,14 @@ fn conditions(
     now: Timestamp,
 ) -> Option<Vec<ReplicaSetCondition>> {
     let mut conditions = current.unwrap_or_default();
-    let reported = conditions.iter().any(|c| c.type_ == REPLICA_FAILURE);
+    let reported = conditions
+        .iter()
+        .any(|c| c.type_.as_deref() == Some(REPLICA_FAILURE));
     match failure {
-        None => conditions.retain(|c| c.type_ != REPLICA_FAILURE),
+        None => conditions.retain(|c| c.type_.as_deref() != Some(REPLICA_FAILURE)),
         Some(failure) if !reported => conditions.push(ReplicaSetCondition {
-            type_: REPLICA_FAILURE.into(),
-            status: "True".into(),
+            type_: Some(REPLICA_FAILURE.into()),
+            status: Some("True".into()),
             reason: Some(
                 if surplus < 0 {
                     "FailedCreate"

@@ -77,6 +77,7 @@ fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
 const BREAKABLE: &[Row] = &[Row {
     name: "ttl-controller",
     identity: "ttl-controller",
+    gate: None,
     workers: 2,
     start,
 }];

@@ -10,8 +10,8 @@ use crate::support::{Meta, controller_of, owner_reference};
 
 pub(super) fn templates(set: &StatefulSet) -> &[PersistentVolumeClaim] {
     set.spec
-        .as_ref()
-        .and_then(|s| s.volume_claim_templates.as_deref())
+        .volume_claim_templates
+        .as_deref()
         .unwrap_or_default()
 }
 
@@ -28,11 +28,7 @@ pub(super) fn of_pod(set: &StatefulSet, pod: &Pod) -> Vec<PersistentVolumeClaim>
     let Some(ordinal) = ordinal(set, pod) else {
         return Vec::new();
     };
-    let selected = set
-        .spec
-        .as_ref()
-        .and_then(|s| s.selector.match_labels.clone())
-        .unwrap_or_default();
+    let selected = set.spec.selector.match_labels.clone().unwrap_or_default();
     templates(set)
         .iter()
         .map(|template| {
@@ -55,10 +51,7 @@ pub(super) fn of_pod(set: &StatefulSet, pod: &Pod) -> Vec<PersistentVolumeClaim>
 
 /// Returns whether the retention policy deletes claims when the set is deleted, and whether it does when the set is scaled down.
 fn deletes(set: &StatefulSet) -> (bool, bool) {
-    let policy = set
-        .spec
-        .as_ref()
-        .and_then(|s| s.persistent_volume_claim_retention_policy.as_ref());
+    let policy = set.spec.persistent_volume_claim_retention_policy.as_ref();
     let delete = |value: Option<&String>| value.is_some_and(|v| v == "Delete");
     policy.map_or((false, false), |p| {
         (

@@ -26,8 +26,8 @@ pub(super) fn new_pod(set: &StatefulSet, template: &PodTemplateSpec, ordinal: i3
     spec.hostname = Some(name.clone());
     spec.subdomain = set
         .spec
-        .as_ref()
-        .and_then(|s| s.service_name.clone())
+        .service_name
+        .clone()
         .filter(|name| !name.is_empty());
     pod.metadata.name = Some(name);
     // Service meshes and monitoring agents derive the name of the workload from it.

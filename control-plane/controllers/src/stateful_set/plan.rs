@@ -6,6 +6,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use features::{Gate, KubernetesVersion};
 use k8s_openapi::api::apps::v1::{
     ControllerRevision, RollingUpdateStatefulSetStrategy, StatefulSet, StatefulSetStatus,
 };
@@ -17,7 +18,7 @@ use super::identity::{self, ordinal};
 use crate::error::Outcome;
 use crate::support::history::REVISION_HASH;
 use crate::support::{
-    BURST_REPLICAS, Meta, is_available, is_ready, is_terminal, nonzero, phase, scaled_value,
+    BURST_REPLICAS, Meta, is_available, is_ready, is_terminal, nonzero, phase, scaled_value, since,
 };
 
 /// A stateful set's current revision, which its pods had, and its update revision, which they are to get.
@@ -37,37 +38,28 @@ pub(super) enum Action {
 }
 
 pub(super) fn min_ready_seconds(set: &StatefulSet) -> i32 {
-    set.spec
-        .as_ref()
-        .and_then(|s| s.min_ready_seconds)
-        .unwrap_or(0)
+    set.spec.min_ready_seconds.unwrap_or(0)
 }
 
 fn replicas(set: &StatefulSet) -> i32 {
-    set.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1)
+    set.spec.replicas.unwrap_or(1)
 }
 
 fn first_ordinal(set: &StatefulSet) -> i32 {
     set.spec
+        .ordinals
         .as_ref()
-        .and_then(|s| s.ordinals.as_ref()?.start)
+        .and_then(|s| s.start)
         .unwrap_or(0)
 }
 
 fn is_parallel(set: &StatefulSet) -> bool {
-    set.spec
-        .as_ref()
-        .and_then(|s| s.pod_management_policy.as_deref())
-        == Some("Parallel")
+    set.spec.pod_management_policy.as_deref() == Some("Parallel")
 }
 
 /// Returns the set's rolling update settings, or `None` with the OnDelete strategy.
 fn rolling(set: &StatefulSet) -> Option<RollingUpdateStatefulSetStrategy> {
-    let strategy = set
-        .spec
-        .as_ref()
-        .and_then(|s| s.update_strategy.clone())
-        .unwrap_or_default();
+    let strategy = set.spec.update_strategy.clone().unwrap_or_default();
     match strategy.type_.as_deref() {
         Some("OnDelete") => None,
         _ => Some(strategy.rolling_update.unwrap_or_default()),
@@ -83,7 +75,7 @@ fn revision(pod: &Pod) -> &str {
 
 /// Whether a new pod of this ordinal is made from the update revision.
 fn starts_updated(set: &StatefulSet, ordinal: i32) -> bool {
-    let strategy = set.spec.as_ref().and_then(|s| s.update_strategy.as_ref());
+    let strategy = set.spec.update_strategy.as_ref();
     if strategy.and_then(|s| s.type_.as_deref()) == Some("OnDelete") {
         return true;
     }
@@ -143,7 +135,22 @@ pub(super) fn plan(
     }
     // An update starts at the highest ordinal, which a later round reaches if not this one.
     if let Some(strategy) = rolling(set).filter(|_| members.len() == range.len()) {
-        planner.update(&members, &strategy, revisions.update.name(), wanted)?;
+        let partition = usize::try_from(strategy.partition.unwrap_or(0)).unwrap_or(0);
+        let update = revisions.update.name();
+        if features::enabled(Gate::MaxUnavailableStatefulSet) {
+            let allowed = match &strategy.max_unavailable {
+                None => 1,
+                Some(value) => scaled_value(value, wanted, false)?.max(1),
+            };
+            planner.update_within(
+                &members,
+                partition,
+                update,
+                usize::try_from(allowed).unwrap_or(1),
+            );
+        } else {
+            planner.update_one(&members, partition, update);
+        }
     }
     Ok(planner.actions)
 }
@@ -236,34 +243,55 @@ impl Planner<'_> {
         false
     }
 
-    /// Deletes pods of another revision, from the highest ordinal down to the partition.
-    fn update(
-        &mut self,
-        members: &[Option<Arc<Pod>>],
-        strategy: &RollingUpdateStatefulSetStrategy,
-        update: &str,
-        wanted: i32,
-    ) -> Outcome {
-        let mut allowed = match &strategy.max_unavailable {
-            None => 1,
-            Some(value) => scaled_value(value, wanted, false)?.max(1),
-        };
-        let partition = usize::try_from(strategy.partition.unwrap_or(0)).unwrap_or(0);
+    /// Deletes the highest pod of another revision above the partition, once all pods above it are available.
+    fn update_one(&mut self, members: &[Option<Arc<Pod>>], partition: usize, update: &str) {
         for member in members.iter().skip(partition).rev() {
-            if allowed == 0 {
-                break;
-            }
             match member.as_ref().filter(|pod| !is_terminal(pod)) {
                 Some(pod) if revision(pod) != update && !pod.is_deleting() => {
-                    self.actions.push(Action::Delete(pod.clone()));
+                    return self.actions.push(Action::Delete(pod.clone()));
                 }
-                Some(pod) if self.available(pod) => continue,
-                _ => {}
+                Some(pod) if self.available(pod) => {}
+                _ => return,
             }
-            allowed -= 1;
         }
-        Ok(())
     }
+
+    /// Deletes pods of another revision, from the highest ordinal down to the partition, while at most `max_unavailable` pods of the
+    /// whole set are unavailable. Those that are unavailable anyway go first and regardless, so that a broken revision can be left.
+    fn update_within(
+        &mut self,
+        members: &[Option<Arc<Pod>>],
+        partition: usize,
+        update: &str,
+        max_unavailable: usize,
+    ) {
+        let available = members
+            .iter()
+            .flatten()
+            .filter(|pod| self.available(pod))
+            .count();
+        let allowed = max_unavailable.saturating_sub(members.len() - available);
+        let outdated = members.iter().skip(partition).rev().flatten();
+        let outdated = outdated
+            .filter(|pod| revision(pod) != update && !pod.is_deleting() && !is_terminal(pod));
+        let (working, broken): (Vec<_>, Vec<_>) =
+            outdated.cloned().partition(|pod| self.available(pod));
+        let deleted = broken.into_iter().chain(working.into_iter().take(allowed));
+        self.actions.extend(deleted.map(Action::Delete));
+    }
+}
+
+/// Returns whether an action goes ahead after a pod could not be created. A parallel set still scales down, which may free the quota that
+/// the creation lacks.
+pub(super) fn follows_failed_creation(set: &StatefulSet, action: &Action) -> bool {
+    let first = first_ordinal(set);
+    let range = first..first.saturating_add(replicas(set));
+    let scales_down = match action {
+        Action::FixClaims { condemned, .. } => *condemned,
+        Action::Delete(pod) => ordinal(set, pod).is_some_and(|at| !range.contains(&at)),
+        _ => false,
+    };
+    scales_down && is_parallel(set) && since(KubernetesVersion::V1_37)
 }
 
 /// Computes the set's status. `deleted` has the UIDs of the pods that were just deleted, which count as terminating. They may be gone
@@ -293,7 +321,8 @@ pub(super) fn status(
     }
     let [all, ready, available, mut current_count, updated] = counts;
     let wanted = replicas(set);
-    let done = rolling(set).is_some() && updated == wanted && ready == wanted && all == wanted;
+    let completes = rolling(set).is_some() || since(KubernetesVersion::V1_37);
+    let done = completes && updated == wanted && ready == wanted && all == wanted;
     if done {
         current_count = updated;
     }
@@ -420,7 +449,7 @@ mod tests {
         check(
             &set(3, "Parallel", json!({"partition": 0, "maxUnavailable": 2})),
             &all,
-            "-2 -1",
+            "-2",
         );
         check(
             &set(3, "Parallel", json!({"partition": 0})),
@@ -454,7 +483,7 @@ mod tests {
     #[test]
     fn the_claims_of_all_surplus_pods_get_their_owners_first() {
         let mut set = set(0, "OrderedReady", json!({"partition": 0}));
-        set.spec.get_or_insert_default().volume_claim_templates = Some(vec![Default::default()]);
+        set.spec.volume_claim_templates = Some(vec![Default::default()]);
         check(&set, &["0:new:ready", "1:new:ready"], "owners owners -1");
     }
 
@@ -506,5 +535,54 @@ mod tests {
         set.status = Some(status(&set, &pods, &deleted, &revisions(), now));
         check(&set, &["0:old:ready"], "+1new");
         check(&set, &[], "+0old");
+    }
+
+    #[test]
+    fn max_unavailable_counts_all_pods_but_does_not_protect_broken_ones() {
+        features::set(features::Features::of(KubernetesVersion::V1_37));
+        let all = ["0:old:ready", "1:old:ready", "2:old:ready"];
+        check(
+            &set(3, "OrderedReady", json!({"maxUnavailable": 2})),
+            &all,
+            "-2 -1",
+        );
+        check(
+            &set(3, "Parallel", json!({"maxUnavailable": "10%"})),
+            &all,
+            "-2",
+        );
+        check(
+            &set(3, "Parallel", json!({"maxUnavailable": 3, "partition": 1})),
+            &all,
+            "-2 -1",
+        );
+        let table: [(&[&str], &str); 5] = [
+            (&["0:old:ready", "1:old:ready", "2:new:unready"], "-1"),
+            (&["0:old:unready", "1:old:ready", "2:old:ready"], "-0 -2"),
+            (
+                &["0:old:unready", "1:old:unready", "2:old:unready"],
+                "-2 -1 -0",
+            ),
+            (&["0:old:deleting", "1:old:ready", "2:new:unready"], ""),
+            (&["1:old:ready", "2:old:ready"], "+0new -2"),
+        ];
+        for (pods, expected) in table {
+            check(
+                &set(3, "Parallel", json!({"maxUnavailable": 2})),
+                pods,
+                expected,
+            );
+        }
+    }
+
+    #[test]
+    fn only_scaling_down_follows_a_failed_creation() {
+        features::set(features::Features::of(KubernetesVersion::V1_37));
+        let follows = |policy, text| {
+            follows_failed_creation(&set(2, policy, json!({})), &Action::Delete(pod(text)))
+        };
+        assert!(follows("Parallel", "2:old:ready"));
+        assert!(!follows("Parallel", "1:old:ready"));
+        assert!(!follows("OrderedReady", "2:old:ready"));
     }
 }

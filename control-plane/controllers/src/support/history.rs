@@ -92,21 +92,21 @@ pub(crate) async fn ensure_current<O: Kind>(
     let data = revision_data(template);
     // Kubernetes before 1.34 wrote `creationTimestamp: null`, which is no reason to replace the pods of an imported cluster.
     let same = |r: &&Arc<ControllerRevision>| {
-        r.data.as_ref().is_some_and(|d| d.0 == data) || template_of(r).as_ref() == Some(template)
+        r.data.0 == data || template_of(r).as_ref() == Some(template)
     };
-    let highest = all.last().map_or(0, |r| r.revision);
+    let highest = all.last().and_then(|r| r.revision).unwrap_or(0);
     if let Some(found) = all.iter().rev().find(same) {
-        if found.revision == highest {
+        if found.revision.unwrap_or(0) == highest {
             return Ok(Current::Revision(found.clone()));
         }
         let raised = ControllerRevision {
-            revision: highest.saturating_add(1),
+            revision: Some(highest.saturating_add(1)),
             ..(**found).clone()
         };
         return Ok(Current::Revision(Arc::new(client.update(&raised).await?)));
     }
     let mut revision = new_revision(owner, naming, template, data, collision_count);
-    revision.revision = highest.saturating_add(1);
+    revision.revision = Some(highest.saturating_add(1));
     match client.create(Some(Meta::namespace(owner)), &revision).await {
         Ok(created) => Ok(Current::Revision(Arc::new(created))),
         Err(status) if is_already_exists(&status) => {
@@ -147,8 +147,8 @@ fn new_revision<O: Kind>(
             owner_references: Some(vec![owner_reference(owner)]),
             ..ObjectMeta::default()
         },
-        data: Some(RawExtension(data)),
-        revision: 0,
+        data: RawExtension(data),
+        revision: None,
     }
 }
 
@@ -189,13 +189,7 @@ pub(crate) async fn truncate_history(
 
 /// The template that a revision remembers.
 pub(crate) fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
-    let mut template = revision
-        .data
-        .as_ref()?
-        .0
-        .get("spec")?
-        .get("template")?
-        .clone();
+    let mut template = revision.data.0.get("spec")?.get("template")?.clone();
     template.as_object_mut()?.shift_remove("$patch");
     // By way of text: a second reader of pods would add much to the binary.
     serde_json::from_str(&template.to_string()).ok()
@@ -214,7 +208,7 @@ mod tests {
                 "spec": {"containers": [{"name": "c", "image": "i"}]}}},
         }))
         .expect("a daemon set");
-        let template = set.spec.as_ref().expect("a spec").template.clone();
+        let template = set.spec.template.clone();
         let make = |collisions| {
             let data = revision_data(&template);
             new_revision(&set, &DAEMON_SET, &template, data, collisions)
@@ -225,10 +219,7 @@ mod tests {
             revision.name(),
             format!("logs-{}", revision_hash(&revision))
         );
-        assert_eq!(
-            revision.data.as_ref().expect("data").0["spec"]["template"]["$patch"],
-            "replace"
-        );
+        assert_eq!(revision.data.0["spec"]["template"]["$patch"], "replace");
         assert_ne!(make(Some(1)).name(), revision.name());
     }
 

@@ -82,7 +82,7 @@ async fn an_autoscaler_reports_metrics_that_no_adapter_serves() {
         .create_in::<HorizontalPodAutoscaler>("default", scaler("Deployment", hits))
         .await;
     // The bounds hold without any metric.
-    let two = |d: &Deployment| d.spec.as_ref().is_some_and(|s| s.replicas == Some(2));
+    let two = |d: &Deployment| d.spec.replicas == Some(2);
     cluster
         .eventually::<Deployment>("default", "web", two)
         .await;
