@@ -84,6 +84,8 @@ pub struct PreemptionArgs {
 pub struct VolumeBindingArgs {
     /// How long a pod's volumes may take to be bound.
     pub bind_timeout: Duration,
+    /// The points of the function from the percentage of a node's storage that the pod would take to a score from 0 to 100.
+    pub shape: Option<Vec<(i64, i64)>>,
 }
 
 /// The arguments of the DynamicResources plugin.
@@ -125,6 +127,7 @@ impl Default for Args {
             },
             volume_binding: VolumeBindingArgs {
                 bind_timeout: Duration::from_secs(600),
+                shape: None,
             },
             dynamic_resources: DynamicResourcesArgs {
                 filter_timeout: Duration::from_secs(10),

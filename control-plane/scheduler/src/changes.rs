@@ -32,6 +32,10 @@ fn node_events(old: Option<&Node>, new: &Node) -> ClusterEvents {
     if allocatable(old) != allocatable(new) {
         events = events.or(ClusterEvents::NODE_ALLOCATABLE);
     }
+    let features = |n: &Node| n.status.as_ref().and_then(|s| s.declared_features.clone());
+    if features(old) != features(new) {
+        events = events.or(ClusterEvents::NODE_FEATURES);
+    }
     events
 }
 

@@ -30,6 +30,8 @@ impl ClusterEvents {
     pub const DETACHED: Self = Self(1 << 9);
     /// Devices were freed, or a ResourceSlice, a DeviceClass or one of the pod's ResourceClaims changed.
     pub const DEVICES: Self = Self(1 << 10);
+    /// A node's declared features changed.
+    pub const NODE_FEATURES: Self = Self(1 << 11);
 
     pub const fn or(self, other: Self) -> Self {
         Self(self.0 | other.0)
@@ -41,7 +43,7 @@ impl ClusterEvents {
 
     /// Returns the metrics label of the first event in the set.
     pub fn label(self) -> &'static str {
-        const LABELS: [&str; 11] = [
+        const LABELS: [&str; 12] = [
             "NodeAdd",
             "NodeUpdateNodeLabel",
             "NodeUpdateNodeTaint",
@@ -53,6 +55,7 @@ impl ClusterEvents {
             "NamespaceUpdate",
             "VolumeAttachmentDelete",
             "ResourceClaimUpdate",
+            "NodeUpdateNodeDeclaredFeature",
         ];
         LABELS
             .get(self.0.trailing_zeros() as usize)

@@ -20,8 +20,9 @@ use std::collections::{BTreeSet, HashMap};
 
 use api_client::devices::{owning_pod, pod_claims};
 use api_client::{Change, ObjectKey};
+use features::Gate;
 use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim, ResourceSlice};
+use k8s_openapi::api::resource::v1::{DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice};
 
 pub use allocator::Steps;
 pub use binding_conditions::BindingState;
@@ -47,6 +48,19 @@ pub fn watch(handlers: &mut EventHandlers) {
     handlers.watch(class_changed);
     handlers.watch(claim_changed);
     handlers.watch_filtered(has_claims, pod_changed);
+    if features::enabled(Gate::DRADeviceTaintRules) {
+        handlers.watch(rule_changed);
+    }
+}
+
+fn rule_changed(cluster: &mut Cluster, change: &Change<DeviceTaintRule>) -> ClusterEvents {
+    cluster.devices.inventory.rule_changed(change);
+    match change {
+        Change::Applied { old, new } if old.as_ref().is_none_or(|old| old.spec == new.spec) => {
+            ClusterEvents::NONE
+        }
+        _ => ClusterEvents::DEVICES,
+    }
 }
 
 fn slice_changed(cluster: &mut Cluster, change: &Change<ResourceSlice>) -> ClusterEvents {

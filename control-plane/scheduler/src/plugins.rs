@@ -7,6 +7,7 @@ mod dynamic_resources;
 mod image_locality;
 mod inter_pod_affinity;
 mod node_affinity;
+mod node_declared_features;
 mod node_name;
 mod node_ports;
 mod node_resources;
@@ -111,6 +112,11 @@ pub static FILTERS: &[Filter] = &[
         },
         prepare: dynamic_resources::filter,
     },
+    Filter {
+        name: "NodeDeclaredFeatures",
+        events: |_| ClusterEvents::NODE_ADDED.or(ClusterEvents::NODE_FEATURES),
+        prepare: node_declared_features::filter,
+    },
 ];
 
 /// Scores with upstream's default weights.
@@ -162,6 +168,12 @@ pub static SCORES: &[Score] = &[
         weight: 1,
         normalize: Normalize::AsIs,
         prepare: image_locality::score,
+    },
+    Score {
+        name: "VolumeBinding",
+        weight: 1,
+        normalize: Normalize::AsIs,
+        prepare: volume_binding::score,
     },
 ];
 

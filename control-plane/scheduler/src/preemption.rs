@@ -41,7 +41,7 @@ pub fn run<'a>(
     let count = |best: &Candidate<'_>| VICTIMS.with([]).observe(best.victims.len() as f64);
     match choose(cycle, filters, diagnosis).inspect(count) {
         Ok(best) => PostFilterResult {
-            message: String::new(),
+            message: placement_message(&best),
             nominated: Some(best.node.name.clone()),
             task: Some(eviction::task(cycle, best)),
         },
@@ -52,6 +52,16 @@ pub fn run<'a>(
             task: None,
         },
     }
+}
+
+fn placement_message(best: &Candidate<'_>) -> String {
+    if !crate::framework::since(features::KubernetesVersion::V1_37) {
+        return String::new();
+    }
+    let (node, victims) = (&best.node.name, best.victims.len());
+    format!(
+        "preemption: found a potential placement for pod on node {node}, preempting {victims} victims"
+    )
 }
 
 /// Why the pod may not preempt others, or not yet.

@@ -105,12 +105,8 @@ pub fn watch(handlers: &mut EventHandlers) {
         cluster.workloads.set_service(namespace, name, selector);
         ClusterEvents::NONE
     });
-    watch_owners::<ReplicaSet>(handlers, |set| {
-        Selector::of(set.spec.as_ref().map(|spec| &spec.selector))
-    });
-    watch_owners::<StatefulSet>(handlers, |set| {
-        Selector::of(set.spec.as_ref().map(|spec| &spec.selector))
-    });
+    watch_owners::<ReplicaSet>(handlers, |set| Selector::of(Some(&set.spec.selector)));
+    watch_owners::<StatefulSet>(handlers, |set| Selector::of(Some(&set.spec.selector)));
     watch_owners::<ReplicationController>(handlers, |controller| {
         let selector = controller.spec.as_ref().and_then(|s| s.selector.as_ref());
         selector.map_or_else(Selector::default, Selector::equal)

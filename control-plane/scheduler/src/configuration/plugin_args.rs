@@ -282,7 +282,7 @@ fn spread(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: &mut Err
 #[serde(deny_unknown_fields, default, rename_all = "camelCase")]
 struct VolumeBinding {
     bind_timeout_seconds: Option<i64>,
-    shape: Option<Value>,
+    shape: Option<Vec<resources::Point>>,
 }
 
 fn volume_binding(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: &mut Errors) {
@@ -296,10 +296,9 @@ fn volume_binding(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: 
         errors,
     );
     args.volume_binding.bind_timeout = Duration::from_secs(seconds.try_into().unwrap_or(0));
-    if cached.shape.is_some() {
-        let detail = "nodes are not ranked by the capacity of their storage; remove it";
-        errors.push(FieldError::forbidden(&path.child("shape"), detail));
-    }
+    let points = cached.shape.filter(|points| !points.is_empty());
+    args.volume_binding.shape =
+        points.map(|points| resources::shape(&points, &path.child("shape"), errors));
 }
 
 #[derive(Default, Deserialize)]

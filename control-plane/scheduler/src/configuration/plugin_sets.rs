@@ -42,7 +42,6 @@ const BUILT_IN: &[(&str, &str)] = &[
 /// Further plugin names that upstream knows. This scheduler implements only some of them.
 const UPSTREAM_PLUGINS: &[&str] = &[
     "GangScheduling",
-    "NodeDeclaredFeatures",
     "NodeVolumeLimits",
     "PodGroupPodsCount",
     "TopologyPlacementGenerator",
@@ -136,8 +135,7 @@ fn extends(name: &str, point: &str) -> bool {
         "filter" => FILTERS.iter().any(|row| row.name == name),
         "postFilter" => POST_FILTERS.iter().any(|row| row.name == name),
         "reserve" => RESERVES.iter().any(|row| row.name == name),
-        // Upstream's VolumeBinding can rank nodes, but does not by default.
-        "score" => name == "VolumeBinding" || SCORES.iter().any(|row| row.name == name),
+        "score" => SCORES.iter().any(|row| row.name == name),
         _ => true,
     }
 }

@@ -14,6 +14,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use api_client::ObjectKey;
+use api_client::devices::device_claim;
 use k8s_openapi::api::resource::v1::{AllocationResult, DeviceRequest, ResourceClaim};
 
 use super::Devices;
@@ -117,7 +118,7 @@ pub enum Outcome {
 }
 
 pub fn requests(claim: &ResourceClaim) -> &[DeviceRequest] {
-    let devices = claim.spec.devices.as_ref();
+    let devices = device_claim(claim);
     devices
         .and_then(|d| d.requests.as_deref())
         .unwrap_or_default()

@@ -67,12 +67,12 @@ pub fn claim(pod: &Pod, resources: &[(&str, &str)]) -> (ResourceClaim, Mappings)
             owner_references: Some(vec![owner_reference(pod)]),
             ..ObjectMeta::default()
         },
-        spec: ResourceClaimSpec {
+        spec: Some(ResourceClaimSpec {
             devices: Some(DeviceClaim {
                 requests: Some(requests),
                 ..DeviceClaim::default()
             }),
-        },
+        }),
         status: None,
     };
     (claim, mappings)

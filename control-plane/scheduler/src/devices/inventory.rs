@@ -7,10 +7,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use api_client::Change;
+use api_client::devices::rule_selects;
 use corev1_helpers::node_selector_matches;
 use k8s_openapi::api::core::v1::NodeSelector;
 use k8s_openapi::api::resource::v1::{
-    CounterSet, Device, DeviceClass, ResourceSlice, ResourceSliceSpec,
+    CounterSet, Device, DeviceClass, DeviceTaint, DeviceTaintRule, ResourceSlice, ResourceSliceSpec,
 };
 
 use super::selectors::{Matches, Selectors};
@@ -30,6 +31,7 @@ pub struct Inventory {
     by_node: HashMap<String, BTreeMap<PoolId, usize>>,
     classes: HashMap<String, Arc<DeviceClass>>,
     by_extended_name: HashMap<String, Arc<DeviceClass>>,
+    taint_rules: HashMap<String, Arc<DeviceTaintRule>>,
     pub selectors: Selectors,
 }
 
@@ -263,9 +265,35 @@ impl Inventory {
             (created, std::cmp::Reverse(*name))
         });
         let named = classes.into_iter().filter_map(|(_, class)| {
-            Some((class.spec.extended_resource_name.clone()?, class.clone()))
+            Some((
+                class.spec.as_ref()?.extended_resource_name.clone()?,
+                class.clone(),
+            ))
         });
         self.by_extended_name = named.collect();
+    }
+
+    /// Returns the device's own taints, and those that DeviceTaintRules give it.
+    pub fn taints<'a>(&'a self, offer: Offer<'a>) -> impl Iterator<Item = &'a DeviceTaint> {
+        let (driver, pool) = &offer.pool.id;
+        let rules = self
+            .taint_rules
+            .values()
+            .filter(move |rule| rule_selects(rule, driver, pool, &offer.device.name));
+        offer
+            .device
+            .taints
+            .iter()
+            .flatten()
+            .chain(rules.map(|rule| &rule.spec.taint))
+    }
+
+    pub fn rule_changed(&mut self, change: &Change<DeviceTaintRule>) {
+        let name = change.object().metadata.name.clone().unwrap_or_default();
+        match change {
+            Change::Applied { new, .. } => self.taint_rules.insert(name, new.clone()),
+            Change::Deleted(_) => self.taint_rules.remove(&name),
+        };
     }
 
     pub fn slice_changed(&mut self, change: &Change<ResourceSlice>) {

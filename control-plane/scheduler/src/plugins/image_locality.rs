@@ -2,7 +2,9 @@
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/imagelocality`.
 
-use crate::framework::{Cycle, MAX_SCORE, NodeScore};
+use features::KubernetesVersion;
+
+use crate::framework::{Cycle, MAX_SCORE, NodeScore, since};
 use crate::node_info::NodeInfo;
 
 const MEBIBYTE: i64 = 1 << 20;
@@ -21,12 +23,15 @@ pub fn score<'a>(
         .iter()
         .flatten()
         .chain(&spec.containers);
-    let most = MAX_CONTAINER_THRESHOLD * containers.clone().count() as i64;
+
     let volumes = spec
         .volumes
         .iter()
         .flatten()
         .filter_map(|v| v.image.as_ref());
+    let counted_volumes = volumes.clone().filter(|_| since(KubernetesVersion::V1_37));
+    let most =
+        MAX_CONTAINER_THRESHOLD * (containers.clone().count() + counted_volumes.count()) as i64;
     let images = containers.filter_map(|c| c.image.as_ref());
     let images = images.chain(volumes.filter_map(|v| v.reference.as_ref()));
     let there: Vec<_> = images

@@ -62,8 +62,10 @@ impl<'a> ConstraintState<'a> {
             terms: vec![(Scope::Named(namespace), constraint.selector.clone())],
             with_terminating: false,
         };
-        // As upstream has it, a selector for all pods counts none.
-        let counts = if constraint.selector.selects_everything() {
+        // In 1.36, as upstream has it, a selector for all pods counts none.
+        let counts = if constraint.selector.selects_everything()
+            && !crate::framework::since(features::KubernetesVersion::V1_37)
+        {
             Arc::default()
         } else {
             cluster.counts(&group)

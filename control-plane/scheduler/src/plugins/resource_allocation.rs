@@ -22,7 +22,7 @@ fn share(pod: &PodInfo, node: &NodeInfo, name: &ResourceName) -> Option<(i64, i6
 }
 
 /// Interpolates the score for a utilization percentage linearly between `points`.
-fn on_line(points: &[(i64, i64)], percent: i64) -> i64 {
+pub fn on_line(points: &[(i64, i64)], percent: i64) -> i64 {
     let Some(next) = points.iter().position(|(at, _)| percent <= *at) else {
         return points.last().map_or(0, |(_, score)| *score);
     };

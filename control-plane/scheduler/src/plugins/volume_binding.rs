@@ -8,9 +8,13 @@ mod progress;
 
 use std::sync::Arc;
 
+use features::Gate;
+
+use super::resource_allocation::on_line;
 use crate::args::Args;
 use crate::cache::Cluster;
-use crate::framework::{Cycle, PreFilterResult, Rejection, Task, TaskError};
+use crate::framework::{Cycle, MAX_SCORE, NodeScore, PreFilterResult, Rejection, Task, TaskError};
+use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
 use crate::storage::PodVolumeClaims;
 use futures::TryFutureExt;
@@ -21,6 +25,27 @@ pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
         PodVolumeClaims::of(cycle.pod, &cycle.cluster.storage).map_err(Rejection::unresolvable)?;
     Ok(needs.map_or_else(PreFilterResult::skip, |needs| {
         PreFilterResult::each(move |node| needs.on(node).map(drop).map_err(rejection))
+    }))
+}
+
+/// Scores nodes by the share of their storage that the pod's unbound claims would take. By default, the smallest share is best.
+pub fn score<'a>(cycle: Cycle<'a>, _: &[&'a NodeInfo]) -> Option<NodeScore<'a>> {
+    const EMPTIEST_FIRST: &[(i64, i64)] = &[(0, MAX_SCORE), (100, 0)];
+    let default = features::enabled(Gate::StorageCapacityScoring).then_some(EMPTIEST_FIRST);
+    let shape = cycle.args.volume_binding.shape.as_deref().or(default)?;
+    let needs = PodVolumeClaims::of(cycle.pod, &cycle.cluster.storage)
+        .ok()?
+        .filter(PodVolumeClaims::are_open)?;
+    Some(Box::new(move |node| {
+        let classes = needs.utilization(node);
+        let (sum, count) = (
+            classes
+                .iter()
+                .map(|percent| on_line(shape, *percent))
+                .sum::<i64>(),
+            classes.len() as i64,
+        );
+        (sum + count / 2) / count.max(1)
     }))
 }
 

@@ -78,13 +78,10 @@ impl Budgets {
 }
 
 impl Budget {
-    /// Returns whether the budget selects the pod. Unlike in the eviction API, an empty selector selects no pod here.
+    /// Returns whether the budget selects the pod.
     fn protects(&self, pod: &PodInfo) -> bool {
         // Whom the eviction API has let go already is counted already.
         let mut disrupted = self.status.disrupted_pods.iter().flatten();
-        !self.selector.selects_everything()
-            && !pod.labels().is_empty()
-            && self.selector.matches(pod.labels())
-            && !disrupted.any(|(name, _)| *name == pod.key.name)
+        self.selector.matches(pod.labels()) && !disrupted.any(|(name, _)| *name == pod.key.name)
     }
 }

@@ -392,3 +392,27 @@ fn filters_see_a_trial_copy_as_a_node_without_some_of_its_pods() {
         assert!(filters.rejection(&trial).is_some(), "{spec}");
     }
 }
+
+#[test]
+fn a_pod_goes_only_to_a_node_that_declares_the_features_that_it_needs() {
+    let rule =
+        json!({"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [1]}});
+    let specs = [json!({"containers": [{"name": "c", "restartPolicyRules": [rule]}]})];
+    let declares =
+        json!({"status": {"declaredFeatures": ["RestartAllContainersOnContainerExits"]}});
+    let nodes = [node("a", "4", json!({})), node("b", "1", declares)];
+    assert_eq!(schedule(&nodes, &specs), ["b"]);
+    assert_eq!(
+        schedule(&nodes[..1], &specs),
+        ["0/1 nodes are available: 1 node(s) didn't match Pod's required features."]
+    );
+}
+
+#[test]
+fn a_spread_with_an_empty_selector_counts_all_pods_of_the_namespace() {
+    features::set(features::Features::of(features::KubernetesVersion::V1_37));
+    let spread = json!({"maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "DoNotSchedule", "labelSelector": {}});
+    let spec = json!({"topologySpreadConstraints": [spread]});
+    let nodes = [node("a", "100", json!({})), node("b", "1", json!({}))];
+    assert_eq!(schedule(&nodes, &[spec.clone(), spec]), ["a", "b"]);
+}

@@ -65,6 +65,19 @@ impl Storage {
         in_use
     }
 
+    /// Returns whether the driver has asked that pods with its volumes go only to nodes on which it is registered.
+    pub fn is_required_on_nodes(&self, driver: &str) -> bool {
+        self.drivers
+            .get(driver)
+            .is_some_and(|driver| driver.spec.prevent_pod_scheduling_if_missing == Some(true))
+    }
+
+    pub fn is_registered(&self, node: &str, driver: &str) -> bool {
+        self.csi_nodes
+            .get(node)
+            .is_some_and(|node| node.spec.drivers.iter().any(|d| d.name == driver))
+    }
+
     /// How many volumes of the driver the node takes, if there is a limit.
     pub fn limit(&self, node: &str, driver: &str) -> Option<i32> {
         let drivers = &self.csi_nodes.get(node)?.spec.drivers;

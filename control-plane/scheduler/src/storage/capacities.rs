@@ -50,6 +50,22 @@ impl StorageCapacities {
                 && selector_matches(pool.node_topology.as_ref(), labels)
         })
     }
+
+    /// Returns the capacity of the largest pool that a node with these labels reaches, and that can make a volume of `size` bytes.
+    pub fn largest_pool(&self, class: &str, size: i64, labels: &Labels) -> Option<i64> {
+        let capacities = self.0.get(class)?;
+        let suitable = capacities
+            .anchored(labels)
+            .chain(capacities.anywhere())
+            .filter(|pool| {
+                largest_volume(pool).is_some_and(|largest| largest.value() >= size)
+                    && selector_matches(pool.node_topology.as_ref(), labels)
+            });
+        suitable
+            .filter_map(total_capacity)
+            .map(|capacity| capacity.value())
+            .max()
+    }
 }
 
 /// The size of the largest volume that the pool can make, as far as the driver has reported.

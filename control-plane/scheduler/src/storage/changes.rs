@@ -124,6 +124,8 @@ impl Storage {
         let old = apply(&mut self.drivers, name, change);
         storage_if(helps(change, old, |old, new| {
             old.spec.storage_capacity != new.spec.storage_capacity
+                || old.spec.prevent_pod_scheduling_if_missing
+                    != new.spec.prevent_pod_scheduling_if_missing
         }))
     }
 

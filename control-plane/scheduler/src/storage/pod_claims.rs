@@ -1,7 +1,10 @@
 //! Checks whether a node can satisfy the volume claims of one pod.
 
+use std::collections::BTreeMap;
+
 use api_client::storage::{
-    claim_class, is_bound, is_reachable, requested, suitable, volume_name, waits_for_consumer,
+    capacity, claim_class, is_bound, is_reachable, requested, suitable, volume_name,
+    waits_for_consumer,
 };
 use corev1_helpers::Labels;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -90,6 +93,38 @@ impl<'a> PodVolumeClaims<'a> {
             (Some(first), Ok(_)) => Err(vec![first]),
             (Some(first), Err(second)) => Err(vec![first, second]),
         }
+    }
+
+    /// Returns, for each storage class, the percentage that the unbound claims would take of the volumes found for them on the node. If
+    /// all volumes are yet to be provisioned, it is the percentage of the capacity that their drivers report.
+    pub fn utilization(&self, node: &NodeInfo) -> Vec<i64> {
+        let found = self.find(node).unwrap_or_default();
+        let has_existing = found.iter().any(|(_, volume)| volume.is_some());
+        let mut classes: BTreeMap<&str, (i128, i128)> = BTreeMap::new();
+        for (claim, volume) in found {
+            let (class, size) = (
+                claim_class(claim).unwrap_or_default(),
+                requested(claim).value(),
+            );
+            let reported = || self.storage.reported_capacity(class, size, node.labels());
+            if let Some(volume) = volume {
+                let (taken, total) = classes.entry(class).or_default();
+                *taken += i128::from(size);
+                *total += i128::from(capacity(volume).value());
+            } else if !has_existing && let Some(bytes) = reported() {
+                let (taken, total) = classes.entry(class).or_default();
+                *taken += i128::from(size);
+                *total = bytes.into();
+            }
+        }
+        let percent = |(taken, total): (i128, i128)| {
+            if taken >= total {
+                100
+            } else {
+                (taken * 100 / total.max(1)) as i64
+            }
+        };
+        classes.into_values().map(percent).collect()
     }
 
     fn find(&self, node: &NodeInfo) -> Result<Vec<Found<'a>>, &'static str> {

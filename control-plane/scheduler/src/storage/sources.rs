@@ -133,6 +133,13 @@ impl Storage {
         !self.reserved.has_volume(name_of(volume))
     }
 
+    /// Returns the capacity that the class's driver reports for a new volume of `size` bytes on a node with these labels, if it reports any.
+    pub(super) fn reported_capacity(&self, class: &str, size: i64, labels: &Labels) -> Option<i64> {
+        let driver = self.drivers.get(&self.class(class)?.provisioner)?;
+        driver.spec.storage_capacity.filter(|reports| *reports)?;
+        self.capacities.largest_pool(class, size, labels)
+    }
+
     /// Checks that volumes can be provisioned for all these claims, each given with its class, where a node with these labels can reach
     /// them.
     pub(super) fn can_make<'a>(

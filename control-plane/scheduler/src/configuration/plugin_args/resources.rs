@@ -78,7 +78,7 @@ struct Shape {
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-struct Point {
+pub struct Point {
     utilization: i64,
     score: i64,
 }
@@ -134,7 +134,7 @@ pub fn fit(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: &mut Er
 }
 
 /// Validates the points of a scoring function's shape, and scales their scores to the range that plugins use.
-fn shape(points: &[Point], path: &FieldPath<'_>, errors: &mut Errors) -> Vec<(i64, i64)> {
+pub fn shape(points: &[Point], path: &FieldPath<'_>, errors: &mut Errors) -> Vec<(i64, i64)> {
     if points.is_empty() {
         errors.push(FieldError::required(
             path,

@@ -3,12 +3,13 @@
 use std::collections::HashMap;
 
 use api_client::ObjectKey;
-use api_client::devices::tolerates;
+use api_client::devices::{device_claim, tolerates};
 use cel::DeviceValue;
 use component_helpers::Quantity;
+use features::KubernetesVersion;
 use k8s_openapi::api::resource::v1::{
     CapacityRequirements, Device, DeviceClass, DeviceConstraint, DeviceRequest, DeviceSelector,
-    DeviceToleration, ResourceClaim,
+    DeviceTaint, DeviceToleration, ResourceClaim,
 };
 
 use super::capacity::{Draw, draws};
@@ -17,6 +18,7 @@ use crate::devices::Devices;
 use crate::devices::inventory::{Offer, Pool, PoolId, PoolState};
 use crate::devices::selectors::attribute_value;
 use crate::devices::usage::{DeviceUsage, amount};
+use crate::framework::since;
 use crate::node_info::NodeInfo;
 
 /// The identity of a shared counter: its pool, its counter set and its name.
@@ -91,8 +93,7 @@ impl<'a> Wanted<'a> {
                 .any(|name| name == self.parent || *name == self.name)
     }
 
-    fn tolerates(&self, offer: Offer<'_>) -> bool {
-        let taints = offer.device.taints.iter().flatten();
+    fn tolerates<'t>(&self, taints: impl Iterator<Item = &'t DeviceTaint>) -> bool {
         let mut taints = taints.filter(|t| matches!(t.effect.as_str(), "NoSchedule" | "NoExecute"));
         taints.all(|taint| self.tolerations.iter().any(|one| tolerates(one, taint)))
     }
@@ -258,7 +259,11 @@ impl<'a> Candidates<'a> {
         if is_taken && wanted.count.is_some() {
             return Ok(Suits::No);
         }
-        let of_class = class.spec.selectors.as_deref().unwrap_or_default();
+        let of_class = class
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.selectors.as_deref());
+        let of_class = of_class.unwrap_or_default();
         if !self.selects(of_class, offer, || format!("class {}", wanted.class))?
             || !self.selects(wanted.selectors, offer, || {
                 format!("claim {}", ObjectKey::of(claim))
@@ -267,10 +272,19 @@ impl<'a> Candidates<'a> {
             return Ok(Suits::No);
         }
         let Some(capacities) = draws(offer.device, wanted.capacity, usage) else {
-            return Ok(Suits::No);
+            // A request for all devices must not leave out one that is large enough, but used up by others.
+            let is_used_up = wanted.count.is_none()
+                && since(KubernetesVersion::V1_37)
+                && draws(offer.device, wanted.capacity, None).is_some();
+            return Ok(if is_used_up {
+                Suits::Unavailable
+            } else {
+                Suits::No
+            });
         };
         let constrained = constrained(claim, wanted, offer);
-        let Some(constrained) = constrained.filter(|_| !is_taken && wanted.tolerates(offer)) else {
+        let is_usable = !is_taken && wanted.tolerates(self.devices.inventory.taints(offer));
+        let Some(constrained) = constrained.filter(|_| is_usable) else {
             return Ok(Suits::Unavailable);
         };
         let counters = match usage {
@@ -371,10 +385,8 @@ fn constrained<'a>(
     wanted: &Wanted<'_>,
     offer: Offer<'a>,
 ) -> Option<Vec<Constrained<'a>>> {
-    let all = claim
-        .spec
-        .devices
-        .iter()
+    let all = device_claim(claim)
+        .into_iter()
         .flat_map(|d| d.constraints.iter().flatten());
     let own = all
         .enumerate()

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use api_client::devices::device_claim;
+use features::KubernetesVersion;
 use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
 use k8s_openapi::api::resource::v1::{
     AllocationResult, DeviceAllocationConfiguration, DeviceAllocationResult,
@@ -12,6 +14,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use super::candidates::Alternative;
 use super::search::Pick;
 use crate::devices::inventory::Reach;
+use crate::framework::since;
 
 pub fn allocation(claim: &ResourceClaim, picks: &[&Pick<'_>], node: &str) -> AllocationResult {
     AllocationResult {
@@ -49,6 +52,7 @@ fn device(pick: &Pick<'_>) -> DeviceRequestAllocationResult {
         consumed_capacity: Some(consumed).filter(|consumed| !consumed.is_empty()),
         binding_conditions: offer.device.binding_conditions.clone(),
         binding_failure_conditions: offer.device.binding_failure_conditions.clone(),
+        skip_node_operations: None,
     }
 }
 
@@ -67,17 +71,19 @@ fn configuration(claim: &ResourceClaim, picks: &[&Pick<'_>]) -> Vec<DeviceAlloca
             .filter(is_of_class)
             .map(|one| one.wanted.name.clone());
         let names: Vec<String> = names.collect();
-        let configs = first.class.spec.config.iter().flatten();
+        let configs = first
+            .class
+            .spec
+            .iter()
+            .flat_map(|spec| spec.config.iter().flatten());
         all.extend(configs.map(|config| DeviceAllocationConfiguration {
             source: "FromClass".into(),
             requests: Some(names.clone()),
             opaque: config.opaque.clone(),
         }));
     }
-    let own = claim
-        .spec
-        .devices
-        .iter()
+    let own = device_claim(claim)
+        .into_iter()
         .flat_map(|d| d.config.iter().flatten());
     let own = own.filter(|config| {
         let names = config.requests.as_deref().filter(|names| !names.is_empty());
@@ -88,6 +94,14 @@ fn configuration(claim: &ResourceClaim, picks: &[&Pick<'_>]) -> Vec<DeviceAlloca
         requests: config.requests.clone(),
         opaque: config.opaque.clone(),
     }));
+    if since(KubernetesVersion::V1_37) {
+        // An empty list stands for all requests, and cannot exceed the limit of its length.
+        for config in &mut all {
+            config
+                .requests
+                .take_if(|names| chosen.iter().all(|one| one.wanted.is_among(Some(names))));
+        }
+    }
     all
 }
 

@@ -194,3 +194,15 @@ async fn device_search_without_a_solution_terminates() {
         "{outcome}"
     );
 }
+
+#[tokio::test]
+async fn a_rule_taints_the_devices_that_it_selects_until_it_is_deleted() {
+    let mut world = World::new();
+    world.slice("s", json!({"devices": [{"name": "d0"}, {"name": "d1"}]}));
+    let rule = json!({"metadata": {"name": "r"}, "spec": {"deviceSelector": {"device": "d0"}, "taint": {"key": "k", "effect": "NoSchedule"}}});
+    rule_changed(&mut world.state.cluster, &applied(rule.clone()));
+    assert_eq!(world.ask(one_device()).await, "a: r=d1");
+    let events = rule_changed(&mut world.state.cluster, &Change::Deleted(object(rule)));
+    assert_eq!(events, ClusterEvents::DEVICES);
+    assert_eq!(world.ask(one_device()).await, "a: r=d0");
+}

@@ -95,3 +95,44 @@ fn a_node_takes_no_more_volumes_than_its_driver_says() {
     assert_eq!(events, ClusterEvents::DETACHED);
     assert_eq!(scheduler.schedule(&pod("three", &["w"])), "a");
 }
+
+#[test]
+fn a_driver_can_keep_pods_away_from_nodes_on_which_it_is_not_registered() {
+    features::set(features::Features::of(features::KubernetesVersion::V1_37));
+    let driver = json!({"kind": "CSIDriver", "metadata": {"name": "csi.example"}, "spec": {"preventPodSchedulingIfMissing": true}});
+    let objects = [claim("c", "dynamic", json!({})), driver];
+    rejects(
+        objects.clone(),
+        "2 csi.example CSI driver is not installed on the node",
+    );
+    let on_b = json!({"kind": "CSINode", "metadata": {"name": "b"}, "spec": {"drivers": [{"name": "csi.example", "nodeID": "b"}]}});
+    assert_eq!(outcome(objects.into_iter().chain([on_b])), "b");
+}
+
+#[test]
+fn the_node_with_the_most_free_storage_is_preferred() {
+    features::set(features::Features::of(features::KubernetesVersion::V1_37));
+    let driver = json!({"kind": "CSIDriver", "metadata": {"name": "csi.example"}, "spec": {"storageCapacity": true}});
+    let pool = |node: &str, size: &str| {
+        json!({"kind": "CSIStorageCapacity", "metadata": {"name": node, "namespace": "ns"},
+            "storageClassName": "dynamic", "nodeTopology": {"matchLabels": {"host": node}}, "capacity": size})
+    };
+    let existing = |node: &str, size: &str| {
+        volume(node, node, json!({"spec": {"capacity": {"storage": size}}}))
+    };
+    for (large, small) in [("a", "b"), ("b", "a")] {
+        let objects = [
+            claim("c", "dynamic", json!({})),
+            driver.clone(),
+            pool(large, "50Gi"),
+            pool(small, "10Gi"),
+        ];
+        assert_eq!(outcome(objects), large);
+        let objects = [
+            claim("c", "static", json!({})),
+            existing(large, "50Gi"),
+            existing(small, "10Gi"),
+        ];
+        assert_eq!(outcome(objects), large);
+    }
+}
