@@ -20,6 +20,7 @@ pub mod install;
 pub mod k3s;
 pub mod kubeconfig;
 pub mod kubelet;
+pub mod kubernetes;
 pub mod metrics;
 pub mod migrate;
 pub mod network;
@@ -295,6 +296,8 @@ pub struct ServerArgs {
     pub tls_san: Vec<String>,
     #[command(flatten, next_help_heading = "Cluster")]
     pub kubeconfig: kubeconfig::KubeconfigArgs,
+    #[command(flatten, next_help_heading = "Cluster")]
+    pub kubernetes: kubernetes::FeatureArgs,
     /// Do not run a node agent: this master runs no pods.
     #[arg(long, help_heading = "Cluster")]
     pub disable_agent: bool,

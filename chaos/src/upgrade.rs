@@ -1,10 +1,14 @@
 //! The schedule of an upgrade: masters and real nodes change to the newer program and back, one at a time, and the leading master is
-//! killed while the masters' versions differ. Containers and the clients of their Service must notice nothing.
+//! killed while the masters' versions differ. In between, the version of Kubernetes is raised and lowered. Containers and the clients of
+//! their Service must notice nothing.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
+use features::KubernetesVersion;
+use hyper::Method;
+use serde_json::{Value, json};
 use testbed::{Random, until};
 use tokio::time::sleep;
 
@@ -93,13 +97,48 @@ pub async fn there_and_back(
 ) -> Result<()> {
     let mut random = Random::new(seed);
     loop {
-        for newer in [true, false] {
-            change_all(nemesis, cluster, newer, &mut random).await?;
-        }
+        change_all(nemesis, cluster, true, &mut random).await?;
+        raise_and_lower(nemesis, cluster).await?;
+        change_all(nemesis, cluster, false, &mut random).await?;
         if nemesis.start.elapsed() >= length {
             return Ok(());
         }
     }
+}
+
+/// Raises the version of Kubernetes and lowers it again, after an object that only the higher version has was refused as an obstacle.
+async fn raise_and_lower(nemesis: &Nemesis, cluster: &Cluster) -> Result<()> {
+    const BUNDLES: &str = "/apis/certificates.k8s.io/v1/clustertrustbundles";
+    const ROOT_CA: &str = "/api/v1/namespaces/default/configmaps/kube-root-ca.crt";
+    let go_to = async |version: KubernetesVersion| {
+        let (begin, version) = (nemesis.start.elapsed(), version.to_string());
+        let line = ["cluster", "kubernetes-version", &version];
+        cluster.xebec(0, &line).await?;
+        nemesis.note(begin, format!("Kubernetes {version}"));
+        sleep(BETWEEN).await;
+        anyhow::Ok(())
+    };
+    // The last node may not have reported its new program yet.
+    until(LIMIT, async || {
+        let version = KubernetesVersion::V1_37.to_string();
+        let line = ["cluster", "kubernetes-version", &version, "--dry-run"];
+        cluster.xebec(0, &line).await
+    })
+    .await?;
+    go_to(KubernetesVersion::V1_37).await?;
+    let mut api = cluster.api(0)?;
+    let map: Value = serde_json::from_slice(&api.get(ROOT_CA, LIMIT).await?)?;
+    let bundle =
+        json!({"metadata": {"name": "obstacle"}, "spec": {"trustBundle": map["data"]["ca.crt"]}});
+    api.ok(Method::POST, BUNDLES, &bundle.to_string(), LIMIT)
+        .await?;
+    let rejection = go_to(KubernetesVersion::V1_36).await.err();
+    let rejection = rejection.context("a ClusterTrustBundle did not stop the lowering")?;
+    let said = format!("{rejection:#}");
+    ensure!(said.contains("ClusterTrustBundle obstacle"), "{said}");
+    api.ok(Method::DELETE, &format!("{BUNDLES}/obstacle"), "", LIMIT)
+        .await?;
+    go_to(KubernetesVersion::V1_36).await
 }
 
 async fn change_all(

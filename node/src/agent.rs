@@ -76,6 +76,8 @@ async fn run_once(
         let mut joined = None;
         if let Some(enrolled) = enrolled {
             let settings = enrolled.settings().await?;
+            // The node of a master has the features of its process, which change when the master restarts.
+            features::set(settings.features());
             settings::apply(&settings, &mut config);
             joined = Some((enrolled, settings));
         }

@@ -4,8 +4,9 @@ use std::ffi::OsString;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use clap::{Args, Parser};
+use clap::{Args, CommandFactory, FromArgMatches, Parser};
 use control_plane::ControllerList;
+use features::KubernetesVersion;
 use test_cluster::envtest::assets;
 
 use super::audit::AuditArgs;
@@ -16,9 +17,8 @@ use super::{Command, LogArgs, boolean};
 
 /// kube-apiserver's flags that are accepted with a warning, and why they have no effect. A name that ends in `-` is a prefix.
 #[rustfmt::skip]
-const WITHOUT_EFFECT: [(&str, &str); 8] = [
-    ("feature-gates", "Xebec behaves as Kubernetes 1.36 with its default feature gates"),
-    ("runtime-config", "Xebec serves the API versions that Kubernetes 1.36 serves by default"),
+const WITHOUT_EFFECT: [(&str, &str); 7] = [
+    ("runtime-config", "Xebec serves the API versions that Kubernetes serves by default"),
     ("v vmodule logtostderr alsologtostderr logging-format log-flush-frequency log-json- log-text-", "use --log-level or XEBEC_LOG"),
     ("etcd-cafile etcd-certfile etcd-keyfile etcd-prefix etcd-compaction-interval etcd-count- etcd-db- etcd-healthcheck-timeout \
       etcd-readycheck-timeout etcd-servers-overrides lease-reuse-duration-seconds storage- watch-cache watch-cache-sizes \
@@ -41,6 +41,9 @@ pub struct EnvtestArgs {
     /// Delete owned objects with their owners, and namespaces with their contents, as a real cluster does.
     #[arg(long)]
     pub garbage_collection: bool,
+    /// Version of Kubernetes, as MAJOR.MINOR [default: the newest].
+    #[arg(long, value_name = "VERSION")]
+    pub kubernetes_version: Option<KubernetesVersion>,
     /// The folder to create [default: one below ~/.cache/xebec/envtest].
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
@@ -60,7 +63,7 @@ pub struct EtcdArgs {
 
 /// Xebec in the place of envtest's kube-apiserver. It keeps its objects in memory, and ends with the process that has started it.
 #[derive(Parser, Debug)]
-#[command(name = assets::API_SERVER, display_name = "Kubernetes", version = masters::version::OF_API, args_override_self = true)]
+#[command(name = assets::API_SERVER, display_name = "Kubernetes", args_override_self = true)]
 #[command(mut_arg("audit_log_path", |flag| flag.default_value("").help("Path of the audit log: a file, or - for standard output")))]
 pub struct ApiServerArgs {
     /// Address that the API listens on.
@@ -105,6 +108,12 @@ pub struct ApiServerArgs {
         allow_hyphen_values = true
     )]
     pub controllers: ControllerList,
+    /// Version of Kubernetes, as MAJOR.MINOR. The default is that of `xebec envtest --kubernetes-version`.
+    #[arg(long, value_name = "VERSION")]
+    pub emulated_version: KubernetesVersion,
+    /// Feature gates, as NAME=BOOL. Those that Xebec cannot switch give a warning.
+    #[arg(long, value_name = "GATES")]
+    pub feature_gates: Vec<String>,
     #[command(flatten)]
     pub security: SecurityArgs,
     #[command(flatten, next_help_heading = "Audit log")]
@@ -142,9 +151,15 @@ pub(super) fn parse(arguments: &[OsString]) -> Option<Command> {
                 "--controllers={}",
                 assets::controllers(Path::new(program))
             ));
+            let version = assets::version(Path::new(program));
+            let emulated = OsString::from(format!("--emulated-version={version}"));
             let lists = LISTS.map(|prefix| joined(prefix, &flags));
-            let words = [program, &controllers].into_iter().chain(flags);
-            let mut args = ApiServerArgs::parse_from(words.chain(lists.iter().flatten()));
+            let words = [program, &controllers, &emulated].into_iter().chain(flags);
+            let shown = version.parse().unwrap_or(KubernetesVersion::NEWEST);
+            let command = ApiServerArgs::command().version(&*shown.git_version().leak());
+            let matches = command.get_matches_from(words.chain(lists.iter().flatten()));
+            let mut args =
+                ApiServerArgs::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
             args.log.notices = notices;
             Some(Command::EnvtestApiServer(Box::new(args)))
         }
@@ -201,8 +216,6 @@ fn why_without_effect(flag: &str) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]

@@ -71,6 +71,7 @@ xebec cluster restore before-upgrade.snapshot
 xebec cluster restore --to-time 2027-01-31T09:30:00Z
 xebec cluster reset
 xebec cluster settings --set network-backend=vxlan
+xebec cluster kubernetes-version
 xebec cluster promote
 xebec cluster rejoin --join https://192.0.2.11:6443 --token TOKEN
 xebec import /var/lib/rancher/k3s/server/db/state.db --dry-run

@@ -148,7 +148,7 @@ impl ServerArgs {
             ("load-balancer-pool", flags.load_balancer_pool),
             (CRON_TIME_ZONE, flags.cronjob_time_zone),
         ];
-        let values = values.into_iter();
+        let values = values.into_iter().chain(self.kubernetes.values());
         values
             .filter_map(|(flag, value)| Some((flag.to_owned(), value?)))
             .collect()

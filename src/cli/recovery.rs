@@ -1,10 +1,11 @@
-//! The flags of `xebec cluster`: settings, restore, reset, diff and rejoin.
+//! The flags of `xebec cluster`: settings, kubernetes-version, restore, reset, diff and rejoin.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
 use super::continuous_backup::MomentArgs;
+use super::kubernetes::KubernetesVersionArgs;
 use super::s3::S3Args;
 use super::{ClusterArgs, Output};
 
@@ -20,8 +21,13 @@ pub struct RecoveryArgs {
 
 #[derive(Subcommand, Debug, Clone)]
 pub enum RecoveryCommand {
-    /// Show the settings of the whole cluster and where each came from, or change them. No master restarts.
+    /// Show the settings of the whole cluster and where each came from, or change them. Only feature gates restart the masters.
     Settings(SettingsArgs),
+    /// Show the cluster's version of Kubernetes, or raise or lower it by one minor.
+    ///
+    /// The masters restart one at a time, and containers keep running. A raise needs a version of Xebec that has it on every master and
+    /// node. A lowering lists the objects that the lower version lacks, and changes nothing while there are any.
+    KubernetesVersion(KubernetesVersionArgs),
     /// Make a restored copy the cluster itself: it takes the original's --api-vip and pool, and uploads snapshots.
     ///
     /// Refuses while a member of the original responds.

@@ -8,11 +8,13 @@ use clap::Args;
 use control_plane::ControllerList;
 
 use super::LogArgs;
+use super::kubernetes::FeatureArgs;
 use super::node_loss::{NodeLossArgs, time};
 use super::security::AdmissionArgs;
 
 #[derive(Args, Debug, Clone)]
 #[command(mut_arg("log_level", |flag| flag.default_value("error")))]
+#[command(mut_arg("kubernetes_version", |flag| flag.help("Version of Kubernetes, as MAJOR.MINOR [default: that of --from, or else the newest]")))]
 pub struct RunArgs {
     /// The program to run, and its arguments.
     #[arg(required = true, trailing_var_arg = true)]
@@ -57,6 +59,8 @@ pub struct RunArgs {
     /// How long the cluster and its nodes may take to become ready.
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = time)]
     pub start_timeout: Duration,
+    #[command(flatten)]
+    pub kubernetes: FeatureArgs,
     #[command(flatten)]
     pub admission: AdmissionArgs,
     #[command(flatten, next_help_heading = "Lost nodes")]

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use cluster_settings::{ClusterSettings, Values};
+use features::Switch;
 use machine::process::{self, StopSignals};
 use pki::KeyPairFiles;
 use test_cluster::envtest::etcd::{self, DataDir};
@@ -15,9 +16,13 @@ use crate::cli::envtest::{ApiServerArgs, EnvtestArgs, EtcdArgs};
 use crate::{allocator, logging};
 
 pub fn print_folder(args: &EnvtestArgs) -> Result<()> {
+    let variant = assets::Variant {
+        collects_garbage: args.garbage_collection,
+        version: args.kubernetes_version,
+    };
     println!(
         "{}",
-        assets::create(args.dir.as_deref(), args.garbage_collection)?.display()
+        assets::create(args.dir.as_deref(), variant)?.display()
     );
     Ok(())
 }
@@ -42,6 +47,7 @@ pub async fn run_api_server(args: ApiServerArgs) -> Result<()> {
     process::raise_file_limit();
     allocator::trim_periodically();
     let settings = settings(&args)?;
+    features::set(settings.features());
     let options = options(&args, &settings)?;
     let data_dir = DataDir::of(&args.etcd_servers)
         .await
@@ -82,7 +88,22 @@ fn settings(args: &ApiServerArgs) -> Result<ClusterSettings> {
         "service-node-port-range".into(),
         args.service_node_port_range.clone(),
     );
-    Ok(values.try_into()?)
+    let version = args.emulated_version;
+    let items = args
+        .feature_gates
+        .iter()
+        .flat_map(|list| Switch::list(list));
+    // Suites name gates that only some of their tests need (ADR 0115).
+    let obeyed = items.filter_map(|item| {
+        let item = item.and_then(|item| item.check(version).map(|()| item));
+        item.inspect_err(|why| tracing::warn!("--feature-gates has no effect: {why}"))
+            .ok()
+    });
+    Ok(ClusterSettings {
+        kubernetes_version: version,
+        feature_gates: obeyed.collect(),
+        ..values.try_into()?
+    })
 }
 
 fn options(args: &ApiServerArgs, settings: &ClusterSettings) -> Result<Options> {

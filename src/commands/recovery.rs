@@ -27,6 +27,9 @@ pub async fn run(args: RecoveryArgs) -> Result<()> {
     let find = || LocalMaster::find(args.data_dir.as_deref());
     match args.command {
         RecoveryCommand::Settings(args) => return settings::run(args).await,
+        RecoveryCommand::KubernetesVersion(args) => {
+            return admin::kubernetes_version::run(args.options()).await;
+        }
         RecoveryCommand::Promote => {
             return settings::promote(&ClusterAccess::at(&find()?.data_dir)).await;
         }

@@ -9,6 +9,7 @@ use admin::token;
 use anyhow::{Context, Result, anyhow, ensure};
 use api_server::{InflightLimits, SecurityOptions};
 use cluster_settings::{ClusterSettings, Values};
+use features::KubernetesVersion;
 use file_util::atomic_file;
 use machine::health_socket;
 use masters::join_token::Role;
@@ -74,7 +75,15 @@ async fn start(
     node: &mut Option<RealNode>,
     awaited: &mut String,
 ) -> Result<PathBuf> {
-    let state = first_state(args)?;
+    let mut state = first_state(args)?;
+    let saved = state.settings_mut().kubernetes_version;
+    args.kubernetes.apply(state.settings_mut())?;
+    let features = state.settings_mut().features();
+    ensure!(
+        args.from.is_none() || features.version() >= saved,
+        "--kubernetes-version: the objects of --from are of Kubernetes {saved}, and a lower version may lack some of them"
+    );
+    features::set(features);
     let mut options = options(args, &state)?;
     if args.node {
         let (created, listener) =
@@ -116,10 +125,9 @@ fn first_state(args: &RunArgs) -> Result<State> {
     let Some(file) = &args.from else {
         let range = (args.simulated_nodes > NODES_IN_DEFAULT_RANGE)
             .then(|| ("cluster-cidr".to_owned(), LARGE_POD_RANGE.to_owned()));
-        return Ok(State::new(ClusterSettings::new(
-            &Values::from_iter(range),
-            false,
-        )?));
+        let mut settings = ClusterSettings::new(&Values::from_iter(range), false)?;
+        settings.kubernetes_version = KubernetesVersion::NEWEST;
+        return Ok(State::new(settings));
     };
     let token = args
         .token

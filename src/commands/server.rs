@@ -5,6 +5,7 @@
 mod addons;
 mod address;
 mod api_vip;
+mod config;
 mod journal;
 mod lifetime;
 mod own_node;
@@ -18,7 +19,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use api_server::TASK_FIX;
 use cluster_settings::ClusterSettings;
-use control_plane::{ControlPlane, ControlPlaneConfig, Leadership};
+use control_plane::ControlPlane;
 use etcd_api::{Front, Options};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -27,16 +28,18 @@ use machine::data_disk::DataDisk;
 use machine::health_socket;
 use machine::process::{self, StopSignals, notify_ready, notify_stopping};
 use machine::service::Service;
-use masters::{EmbeddedStore, backups, data_dir, fence_of_term, settings};
+use masters::kubernetes_version::Follower;
+use masters::{EmbeddedStore, backups, data_dir, settings};
 use pki::{Pki, StoreTls};
 use raft_store::Store;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use crate::cli::ServerArgs;
 use crate::cli::security::Security;
-use crate::cli::{Component, ServerArgs};
 use crate::logging;
+use config::{adopt_features, control_plane_config, follower, leadership};
 use lifetime::Lifetime;
 
 /// The master's names and addresses, with the defaults detected for those that the flags do not set.
@@ -56,7 +59,8 @@ struct Identified {
 /// The reason why a running master stops without an error.
 enum End {
     Signal,
-    NewAddress,
+    /// Its address or the cluster's features have changed. Both are in too many places to change while it runs.
+    Restart,
 }
 
 pub async fn run(args: ServerArgs) -> Result<()> {
@@ -108,14 +112,17 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     };
     match serve(&args, &identified, &server, &disk, &mut signals).await? {
         End::Signal => Ok(()),
-        // The address is in listeners, certificates, the member's URL and the Node: a start takes care of all of them.
-        End::NewAddress => Err(process::restart()),
+        End::Restart => Err(process::restart()),
     }
 }
 
 /// Validates the flags and reads the files that they name. `xebec check` calls this too, so that a configuration that passes the check also
 /// starts.
 pub(super) fn load_configuration(args: &ServerArgs) -> Result<(Security, Option<backups::Bucket>)> {
+    // The files may use a gated feature. Invalid settings are reported elsewhere.
+    if let Ok(settings) = args.expected_settings() {
+        features::set(settings.features());
+    }
     args.inflight.check()?;
     args.master_options().pre_shared_tokens()?;
     args.timers.fixed()?;
@@ -161,7 +168,7 @@ async fn serve(
             Err(error) => Err(Err(masters::failed_start(&store, error).await)),
         },
         why = masters::ended(&store, server, &identified.fenced) => Err(Err(why)),
-        () = &mut moved => Err(Ok(End::NewAddress)),
+        () = &mut moved => Err(Ok(End::Restart)),
         () = signals.received() => Err(Ok(End::Signal)),
     };
     let Running {
@@ -171,6 +178,7 @@ async fn serve(
         heartbeat,
         api_vip,
         flush_backup,
+        follower,
     } = match begun {
         Ok(running) => running,
         Err(outcome) => {
@@ -188,10 +196,11 @@ async fn serve(
     let outcome = tokio::select! {
         () = signals.received() => Ok(End::Signal),
         why = masters::ended(&store, server, &identified.fenced) => Err(why),
-        () = &mut moved => Ok(End::NewAddress),
+        () = &mut moved => Ok(End::Restart),
+        () = follower.restart_due() => Ok(End::Restart),
     };
     tracing::info!("stopping; a second signal stops at once");
-    if !matches!(outcome, Ok(End::NewAddress)) {
+    if !matches!(outcome, Ok(End::Restart)) {
         notify_stopping();
     }
     let stop = async {
@@ -243,7 +252,8 @@ async fn open(args: &ServerArgs, identified: &Identified, server: &Path) -> Resu
     let settings = args.expected_settings()?;
     settings::check_address(&options, &settings, identified.advertise_address)?;
     let expected = watch::channel(settings.clone()).1;
-    let pki = control_plane::certificates(&control_plane_config(args, identified, &expected, 0))?;
+    let config = control_plane_config(args, identified, &identified.security, &expected, 0);
+    let pki = control_plane::certificates(&config)?;
     let tls = pki.store_tls()?;
     let store = masters::open(server, &member, &tls, bootstrap).await?;
     Ok(Opened {
@@ -265,6 +275,7 @@ struct Running {
     api_vip: JoinHandle<()>,
     /// A future that uploads the last changes to the continuous backup, once the API accepts no more writes.
     flush_backup: Option<BoxFuture<'static, ()>>,
+    follower: Follower,
 }
 
 async fn start(
@@ -279,17 +290,19 @@ async fn start(
     let front = etcd_front(args, identified, &store, tls, lifetime).await?;
     let (name, health) = (&identified.node_name, &identified.health);
     monitor_disk(&store, args, health, lifetime);
-    masters::quorum::wait(&store, health).await;
-    masters::clear_obsolete_alarms(&store, args.quota.bytes()).await;
-    let versions = masters::Versions::negotiate(&store, name, health).await?;
-    catch_up_on_keys(&store, server, &pki).await?;
-    let (options, security) = (args.master_options(), identified.security.clone());
+    let versions = catch_up(args, identified, &store, server, &pki).await?;
+    let options = args.master_options();
     let record = settings::decide(&store, &options, name, opened.settings, &versions).await?;
+    let security = adopt_features(args, identified, record.settings.features())?;
     let settings = follow_settings(&store, server, record.settings, health, lifetime);
     let living = watch_masters(args, &store, health, lifetime);
     let node_shutdown = node::Shutdown::on_master(living.clone());
     let schedule = args.snapshots.options(identified.bucket.clone());
     let (snapshots, saving) = backups::schedule(schedule, &store, server, name, health).unzip();
+    let follower = follower(&store, identified, &settings, &living);
+    let cluster_id = store.status().cluster_id;
+    let mut config = control_plane_config(args, identified, &security, &settings, cluster_id);
+    config.local_storage &= !record.disable_local_storage;
     let extension = masters::Masters {
         living: living.clone(),
         versions: versions.clone(),
@@ -303,8 +316,6 @@ async fn start(
         extension.into_extensions(settings.clone(), args.agent.network_interface.clone());
     let history = journal::prepare(args, &store, &versions, &mut extensions);
     let issuer = pre_shared::prepare(&store, &options, &mut extensions).await?;
-    let mut config = control_plane_config(args, identified, &settings, store.status().cluster_id);
-    config.local_storage &= !record.disable_local_storage;
     let embedded = EmbeddedStore::new(store.clone(), server.to_owned(), versions);
     let (embedded, terms, peers) = (Arc::new(embedded), leadership(&store), living.clone());
     let control_plane =
@@ -312,6 +323,7 @@ async fn start(
     let (port, stop) = (control_plane.local_address().port(), &lifetime.shutdown);
     let agent = async {
         settings::save(&settings.borrow().clone(), server)?;
+        follower.announce().await;
         masters::keep_bundle(&store, server).await?;
         watch_keys(&store, server, pki.clone(), health, lifetime);
         let (api, shutdown) = (&control_plane, node_shutdown.clone());
@@ -336,6 +348,7 @@ async fn start(
         agent,
         node_shutdown,
         flush_backup,
+        follower,
         api_vip: api_vip::start(args, identified, settings, store.clone(), pki, stop.clone()),
         heartbeat: keep_heartbeat(store, identified, api, stop.clone()),
     })
@@ -489,14 +502,25 @@ fn keep_heartbeat(
     }))
 }
 
-async fn catch_up_on_keys(store: &Store, server: &Path, pki: &Pki) -> Result<()> {
+/// Waits for a quorum, and then learns the other masters' versions and the keys that were rotated meanwhile.
+async fn catch_up(
+    args: &ServerArgs,
+    identified: &Identified,
+    store: &Store,
+    server: &Path,
+    pki: &Pki,
+) -> Result<masters::Versions> {
+    let (name, health) = (&identified.node_name, &identified.health);
+    masters::quorum::wait(store, health).await;
+    masters::clear_obsolete_alarms(store, args.quota.bytes()).await;
+    let versions = masters::Versions::negotiate(store, name, health).await?;
     if masters::adopt(store, server).await? {
         tracing::info!(
             "the cluster's CA or keys were rotated while this master was down: loading them"
         );
         pki.reload()?;
     }
-    Ok(())
+    Ok(versions)
 }
 
 /// Serves etcd's API to clients on other machines that have a certificate of the store's CA.
@@ -530,66 +554,4 @@ async fn serve_store(
         .tasks
         .spawn(check.supervise(lifetime.shutdown.clone(), serve));
     Ok(())
-}
-
-/// Converts Raft leadership to the control plane's form: the fence of the term, while this member leads.
-fn leadership(store: &raft_store::Store) -> Leadership {
-    let mut source = store.leadership();
-    let fence = |now: &raft_store::Leadership| now.is_leader.then(|| fence_of_term(now.term));
-    let (sender, leadership) = watch::channel(fence(&source.borrow_and_update()));
-    tokio::spawn(async move {
-        while source.changed().await.is_ok() {
-            let now = fence(&source.borrow_and_update());
-            sender.send_if_modified(|known| {
-                let differs = *known != now;
-                known.clone_from(&now);
-                differs
-            });
-        }
-    });
-    leadership
-}
-
-fn control_plane_config(
-    args: &ServerArgs,
-    identified: &Identified,
-    settings: &settings::Current,
-    store_cluster_id: u64,
-) -> ControlPlaneConfig {
-    ControlPlaneConfig {
-        directory: args.data_dir.join("server"),
-        listen: address::listen(args, identified.advertise_address),
-        test: None,
-        component_ports: args.metrics.ports(),
-        own_ports: vec![
-            args.store_peer_port,
-            args.store_client_port,
-            args.agent.proxy_healthz_port,
-            args.agent.cadvisor_port,
-            args.agent.kubelet.read_only_port,
-        ],
-        advertise_address: identified.advertise_address,
-        node_name: identified.node_name.clone(),
-        settings: settings.clone(),
-        tls_sans: args.tls_san.clone(),
-        audit: identified.security.audit.clone(),
-        security: identified.security.options.clone(),
-        write_kubeconfig: args.kubeconfig.file(),
-        terminated_pod_gc_threshold: args.terminated_pod_gc_threshold,
-        controllers: if args.allocate_node_cidrs {
-            args.controllers.clone()
-        } else {
-            args.controllers.clone().without_node_ipam()
-        },
-        scheduler: args.scheduler_config.clone().unwrap_or_default(),
-        local_storage: !args.disable.contains(&Component::LocalStorage),
-        autoscaling: args.autoscaling.options(),
-        inflight: args.inflight.limits(),
-        node_lifecycle: args.node_loss.node_lifecycle(),
-        default_tolerations: args.node_loss.default_tolerations(),
-        version: masters::version::OF_API.into(),
-        store_cluster_id,
-        isolation: masters::copy::isolation(args.data_dir.join("server")),
-        health: identified.health.clone(),
-    }
 }

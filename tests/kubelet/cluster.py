@@ -50,6 +50,8 @@ class Cluster:
         self.testbed.up(
             xebec,
             *(f"--address={ADDRESS}", "--agents=1", f"--images={images}"),
+            # The differences from the kubelet are listed for this version.
+            "--server-flag=--kubernetes-version=1.36",
             # The masters leave the pods' statuses alone while the node is stopped.
             "--server-flag=--node-monitor-grace-period=1h",
             *(f"--agent-flag=--node-name={NODE}", "--agent-flag=--eviction-hard=memory.available<100Mi"),

@@ -72,6 +72,8 @@ class Master:
     def __init__(self, program: Path, images: Path) -> None:
         self.testbed, self.cgroup = Testbed(), MemoryCgroup(CAP_MEGABYTES)
         flags = ["--server-flag=--node-name=node", "--server-flag=--eviction-hard=memory.available<100Mi"]
+        # The examples have valid values for the fields of this version.
+        flags.append("--server-flag=--kubernetes-version=1.36")
         self.testbed.up(program, f"--address={ADDRESS}", "--masters-run-pods", f"--images={images}", *flags, wrapper=self.cgroup.wrapper())
         self.pid, self.kubeconfig = self.testbed.pid(NAME), self.testbed.kubeconfig()
         self.log = (self.testbed.logs / f"{NAME}.log").open(errors="replace")

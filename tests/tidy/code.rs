@@ -127,3 +127,34 @@ fn public_functions_have_a_caller() {
     }
     report(findings);
 }
+
+/// Otherwise a new version of Kubernetes would need a search through all crates. Comments and tests may name a version.
+#[test]
+fn only_the_crate_features_holds_the_number_of_a_kubernetes_version() {
+    const EXEMPT: [&str; 5] = [
+        "lib/features/",
+        "raft-store/",
+        "chaos/",
+        "/model_test",
+        "/k3s/frequent.rs",
+    ];
+    let names_a_version = |line: &str| {
+        let parts = line.split(|c: char| !c.is_ascii_digit() && c != '.');
+        parts.map(|part| part.trim_end_matches('.')).any(|part| {
+            let minor = part
+                .strip_prefix("1.")
+                .map(|rest| rest.trim_end_matches(".0"));
+            minor.is_some_and(|minor| minor.len() == 2 && ("36".."50").contains(&minor))
+        })
+    };
+    let mut findings = Vec::new();
+    for file in files(&[".rs"]) {
+        let is_exempt = EXEMPT.iter().any(|part| file.path.contains(part));
+        for (number, line) in file.product_lines().filter(|_| !is_exempt) {
+            if !line.trim_start().starts_with("//") && names_a_version(line) {
+                findings.push(format!("{}:{number}: ask the crate features", file.path));
+            }
+        }
+    }
+    report(findings);
+}

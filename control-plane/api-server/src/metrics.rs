@@ -2,7 +2,7 @@
 
 pub(crate) mod admission_steps;
 pub(crate) mod authentication;
-pub(crate) mod features;
+pub(crate) mod feature_gates;
 mod requests;
 mod rest_client;
 

@@ -14,9 +14,10 @@ const RANGES: [(&str, [&str; 2]); 2] = [
 ];
 
 /// The settings that a running cluster can change at will.
-const CHANGEABLE: [&str; 8] = [
+const CHANGEABLE: [&str; 9] = [
     "api-vip",
     crate::CRON_TIME_ZONE,
+    crate::FEATURE_GATES,
     "network-backend",
     "disable-kube-proxy",
     "disable-network-policy",

@@ -1,4 +1,4 @@
-//! The settings that hold for a whole cluster: its address ranges, how its network is made, and its time zone. Pure.
+//! The settings that hold for a whole cluster: its address ranges and network, its time zone, and its version of Kubernetes. Pure.
 //!
 //! Flags, `cluster.json`, the store and the ConfigMap for nodes all have them as [`Values`].
 
@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
+use features::{Features, KubernetesVersion, Switches};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +23,10 @@ pub type Values = BTreeMap<String, String>;
 
 /// The flag of [`ClusterSettings::cron_time_zone`].
 pub const CRON_TIME_ZONE: &str = "cronjob-time-zone";
+/// The flag of [`ClusterSettings::kubernetes_version`].
+pub const KUBERNETES_VERSION: &str = "kubernetes-version";
+/// The flag of [`ClusterSettings::feature_gates`].
+pub const FEATURE_GATES: &str = "feature-gates";
 
 /// The error for an invalid setting.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -67,9 +72,16 @@ pub struct ClusterSettings {
     pub api_vip: Option<IpAddr>,
     /// The IANA name of the time zone of CronJobs without `spec.timeZone`.
     pub cron_time_zone: String,
+    /// A flag sets it only for a new cluster. `xebec cluster kubernetes-version` changes it.
+    pub kubernetes_version: KubernetesVersion,
+    pub feature_gates: Switches,
 }
 
 impl ClusterSettings {
+    pub fn features(&self) -> Features {
+        self.feature_gates.features(self.kubernetes_version)
+    }
+
     /// Whether the primary family is IPv6.
     pub fn prefers_ipv6(&self) -> bool {
         self.service_cidrs[0].addr().is_ipv6()

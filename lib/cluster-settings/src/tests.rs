@@ -133,3 +133,16 @@ fn the_time_zone_of_cron_jobs_stays_until_a_flag_changes_it() {
         "{error}"
     );
 }
+
+#[test]
+fn a_flag_sets_the_kubernetes_version_only_of_a_new_cluster() {
+    let (none, newest) = (Values::new(), values("kubernetes-version=1.37"));
+    let (old, current) = (new("").unwrap(), new("kubernetes-version=1.37").unwrap());
+    assert_eq!(old.kubernetes_version, KubernetesVersion::V1_36);
+    assert_eq!(current.kubernetes_version, KubernetesVersion::V1_37);
+    assert_eq!(old.with_flags(&newest, &none), Ok(old.clone()));
+    assert_eq!(current.with_flags(&none, &newest), Ok(current.clone()));
+    assert_eq!(new("kubernetes-version=1.36"), Ok(old));
+    let error = new("kubernetes-version=1.20").unwrap_err();
+    assert_eq!(error.flag, KUBERNETES_VERSION);
+}

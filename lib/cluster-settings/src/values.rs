@@ -3,9 +3,13 @@
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
+use features::{KubernetesVersion, Switch};
 use ipnet::IpNet;
 
-use crate::{CRON_TIME_ZONE, ClusterSettings, Invalid, NetworkBackend, Values, joined, refuse};
+use crate::{
+    CRON_TIME_ZONE, ClusterSettings, FEATURE_GATES, Invalid, KUBERNETES_VERSION, NetworkBackend,
+    Values, joined, refuse,
+};
 
 const BACKENDS: [(&str, NetworkBackend); 5] = [
     ("auto", NetworkBackend::Auto),
@@ -15,7 +19,9 @@ const BACKENDS: [(&str, NetworkBackend); 5] = [
     ("none", NetworkBackend::None),
 ];
 
-const DEFAULTS: [(&str, &str); 10] = [
+const DEFAULTS: [(&str, &str); 12] = [
+    (KUBERNETES_VERSION, ""),
+    (FEATURE_GATES, ""),
     ("api-vip", ""),
     (CRON_TIME_ZONE, "UTC"),
     ("node-cidr-mask-size-ipv4", "24"),
@@ -78,6 +84,15 @@ pub(crate) fn dns(values: &Values) -> Result<Vec<IpAddr>, Invalid> {
     list(values, "cluster-dns", "an IP address", |a| a.parse().ok())
 }
 
+fn kubernetes_version(values: &Values) -> Result<KubernetesVersion, Invalid> {
+    match text(values, KUBERNETES_VERSION) {
+        "" => Ok(KubernetesVersion::IMPLIED),
+        text => text
+            .parse::<KubernetesVersion>()
+            .or_else(|error| refuse(KUBERNETES_VERSION, error.to_string())),
+    }
+}
+
 /// Parses a port range: `FIRST-LAST`, or `FIRST+COUNT` as kube-apiserver accepts it.
 fn ports(text: &str) -> Option<RangeInclusive<u16>> {
     let (first, second) = text.split_once(['-', '+'])?;
@@ -135,6 +150,10 @@ impl TryFrom<Values> for ClusterSettings {
             service_lb: runs("servicelb"),
             node_ports: one(values, "service-node-port-range", ports_are, ports)?,
             cron_time_zone: text(values, CRON_TIME_ZONE).to_owned(),
+            kubernetes_version: kubernetes_version(values)?,
+            feature_gates: Switch::list(text(values, FEATURE_GATES))
+                .flatten()
+                .collect(),
             api_vip: match text(values, "api-vip") {
                 "" => None,
                 _ => Some(one(values, "api-vip", "an IP address", |a| a.parse().ok())?),
@@ -152,6 +171,7 @@ impl ClusterSettings {
     pub fn all_values(&self) -> Values {
         let mut all = Values::from(DEFAULTS.map(|(flag, value)| (flag.into(), value.into())));
         all.extend(Values::from(self.clone()));
+        all.insert(KUBERNETES_VERSION.into(), self.kubernetes_version.into());
         all
     }
 }
@@ -161,8 +181,11 @@ impl From<ClusterSettings> for Values {
         let backend = BACKENDS.iter().filter(|row| row.1 == all.backend);
         let parts = [("coredns", all.dns), ("servicelb", all.service_lb)];
         let disabled = parts.iter().filter(|part| !part.1);
+        let version = Some(all.kubernetes_version).filter(|one| *one != KubernetesVersion::IMPLIED);
         #[rustfmt::skip]
         let values = [
+            (KUBERNETES_VERSION, joined(version)),
+            (FEATURE_GATES, all.feature_gates.to_string()),
             ("cluster-cidr", joined(all.cluster_cidrs)),
             ("service-cidr", joined(all.service_cidrs)),
             ("cluster-dns", joined(all.cluster_dns)),

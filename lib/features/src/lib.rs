@@ -4,13 +4,17 @@
 //! Upstream: `component-base/featuregate`, `component-base/compatibility` (KEP-4330).
 
 mod gate;
+#[cfg(test)]
+mod page;
 mod state;
+mod switches;
 mod table;
 mod verdicts;
 mod version;
 
 pub use gate::{Spec, Stage};
 pub use state::{Features, current, enabled, set};
+pub use switches::{Rejection, Switch, Switches};
 pub use table::Gate;
 pub use verdicts::Verdict;
 pub use version::{KubernetesVersion, UnsupportedVersion};

@@ -20,6 +20,10 @@ pub struct KubernetesVersion(u32);
 )]
 pub struct UnsupportedVersion(pub String);
 
+/// For each supported version: the first version of Xebec that has it, as major and minor, and the month in which upstream's support ends.
+const RELEASES: [((u64, u64), &str); KubernetesVersion::SUPPORTED.len()] =
+    [((0, 1), "June 2027"), ((0, 5), "October 2027")];
+
 impl KubernetesVersion {
     pub const V1_36: Self = Self(36);
     pub const V1_37: Self = Self(37);
@@ -28,6 +32,8 @@ impl KubernetesVersion {
     pub const SUPPORTED: [Self; 2] = [Self::V1_36, Self::V1_37];
     pub const OLDEST: Self = Self::SUPPORTED[0];
     pub const NEWEST: Self = Self::SUPPORTED[Self::SUPPORTED.len() - 1];
+    /// The version of a cluster that has stored none. It is the only one that Xebec 0.4 and earlier know.
+    pub const IMPLIED: Self = Self::V1_36;
 
     pub const fn minor(self) -> u32 {
         self.0
@@ -36,6 +42,21 @@ impl KubernetesVersion {
     pub fn from_minor(minor: u32) -> Option<Self> {
         let mut all = Self::SUPPORTED.into_iter();
         all.find(|version| version.0 == minor)
+    }
+
+    /// Returns the major and minor of the first version of Xebec that supports this version.
+    pub fn first_xebec(self) -> (u64, u64) {
+        RELEASES[(self.0 - Self::OLDEST.0) as usize].0
+    }
+
+    /// Returns the month and year in which upstream stops maintaining this version.
+    pub fn end_of_life(self) -> &'static str {
+        RELEASES[(self.0 - Self::OLDEST.0) as usize].1
+    }
+
+    /// Returns the version that the API server and the agent report, such as `v1.37.0+xebec.0.5.0`.
+    pub fn git_version(self) -> String {
+        format!("v{self}.0+xebec.{}", env!("CARGO_PKG_VERSION"))
     }
 }
 
@@ -51,12 +72,13 @@ impl fmt::Debug for KubernetesVersion {
     }
 }
 
-/// Accepts `1.37`, and also a full version such as `v1.37.2+k3s1`.
+/// Accepts `1.37`, a full version such as `v1.37.2+k3s1`, and `kube=1.37` as upstream's `--emulated-version` does.
 impl FromStr for KubernetesVersion {
     type Err = UnsupportedVersion;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let rest = text.strip_prefix('v').unwrap_or(text).strip_prefix("1.");
+        let rest = text.strip_prefix("kube=").unwrap_or(text);
+        let rest = rest.strip_prefix('v').unwrap_or(rest).strip_prefix("1.");
         let minor = rest.and_then(|rest| rest.split('.').next()?.parse().ok());
         minor
             .and_then(Self::from_minor)
@@ -75,5 +97,27 @@ impl TryFrom<String> for KubernetesVersion {
 impl From<KubernetesVersion> for String {
     fn from(version: KubernetesVersion) -> Self {
         version.to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_are_read_in_the_spellings_of_kubernetes() {
+        for (text, minor) in [
+            ("1.36", Some(36)),
+            ("kube=1.36", Some(36)),
+            ("v1.37.2+k3s1", Some(37)),
+            ("1.35", None),
+            ("1.370", None),
+            ("2.37", None),
+            ("37", None),
+            ("", None),
+        ] {
+            let version = text.parse::<KubernetesVersion>().ok();
+            assert_eq!(version.map(KubernetesVersion::minor), minor, "{text}");
+        }
     }
 }

@@ -31,7 +31,7 @@ pub fn flags() -> impl Iterator<Item = Flag> {
                 row,
                 access,
             }),
-            Effect::Needless(_) | Effect::Only(..) => None,
+            Effect::Needless(_) | Effect::FeatureGates | Effect::Only(..) => None,
         })
     })
 }

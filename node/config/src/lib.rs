@@ -5,6 +5,7 @@
 //!
 //! Upstream: `cmd/kubelet/app/options`, `pkg/kubelet/apis/config/validation`.
 
+mod feature_gates;
 mod file;
 mod flags;
 mod syntax;
@@ -72,6 +73,8 @@ enum Effect {
     Sets(OwnFlag, Access),
     /// Any value is accepted, and has no effect for this reason.
     Needless(&'static str),
+    /// Any list is accepted, and each item is compared with what Xebec does.
+    FeatureGates,
     /// These values are what Xebec does. Others get this advice.
     Only(&'static [&'static str], &'static str, Otherwise),
 }
@@ -108,7 +111,7 @@ impl Row {
     fn own_flag(&self) -> &'static str {
         match &self.effect {
             Effect::Sets(flag, _) => flag.name,
-            Effect::Needless(_) | Effect::Only(..) => "",
+            Effect::Needless(_) | Effect::FeatureGates | Effect::Only(..) => "",
         }
     }
 }
@@ -213,6 +216,10 @@ impl Settings {
         let notice = match &given.row.effect {
             Effect::Sets(_, access) => return (access.set)(self, text, rules),
             Effect::Needless(why) => Notice::Warning(format!("{source} has no effect: {why}")),
+            Effect::FeatureGates => match feature_gates::without_effect(text) {
+                None => Notice::AlreadySo(format!("{source} is not needed: it is what Xebec does")),
+                Some(why) => Notice::Warning(format!("{source} has no effect: {why}")),
+            },
             Effect::Only(_, _, otherwise) => match given.unsupported() {
                 None => Notice::AlreadySo(format!("{source} is not needed: it is what Xebec does")),
                 Some(why) if *otherwise == Otherwise::Refuse => bail!(why),

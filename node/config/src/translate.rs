@@ -56,11 +56,13 @@ pub fn translate(
                 .unsupported
                 .push(format!("{}: {error:#}", given.source)),
             (Ok(()), Effect::Sets(flag, _)) => into.flags.push((flag.name, given.text.clone())),
-            (Ok(()), Effect::Needless(_)) => needless.push(if row.field.is_empty() {
-                row.flag
-            } else {
-                row.field
-            }),
+            (Ok(()), Effect::Needless(_) | Effect::FeatureGates) => {
+                needless.push(if row.field.is_empty() {
+                    row.flag
+                } else {
+                    row.field
+                })
+            }
             (Ok(()), Effect::Only(..)) => {}
         }
     }

@@ -1,4 +1,4 @@
-//! The remaining fields and flags of the kubelet 1.36: why each is not needed, or what to do instead.
+//! The remaining fields and flags of the kubelet: why each is not needed, or what to do instead.
 //!
 //! k3s starts with them, and so does Xebec, with a warning. Only a setting that would be unsafe to ignore is rejected.
 
@@ -116,7 +116,7 @@ pub(super) static ROWS: &[Row] = &[
     needless("kubeAPIBurst", "kube-api-burst", RATE),
     needless("eventRecordQPS", "event-qps", EVENT_RATE),
     needless("eventBurst", "event-burst", EVENT_RATE),
-    needless("featureGates", "feature-gates", "the features of Xebec cannot be switched on or off"),
+    Row { field: "featureGates", flag: "feature-gates", syntax: Syntax::Pairs('='), effect: Effect::FeatureGates },
     needless("syncFrequency", "sync-frequency", EVENTS),
     needless("fileCheckFrequency", "file-check-frequency", EVENTS),
     needless("configMapAndSecretChangeDetectionStrategy", "", "the agent watches ConfigMaps and Secrets"),

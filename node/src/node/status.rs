@@ -17,7 +17,6 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::jiff;
 use node_core::config::AgentConfig;
-use node_core::config::fixed::KUBELET_VERSION;
 use node_resources::cgroups::reserved::allocatable;
 use node_resources::devices::Capacities;
 use node_resources::eviction::Pressure;
@@ -231,10 +230,11 @@ fn info(machine: &Machine, runtime: &RuntimeView) -> NodeSystemInfo {
         ),
         kernel_version: machine.kernel.clone(),
         kube_proxy_version: String::new(),
-        kubelet_version: KUBELET_VERSION.into(),
+        kubelet_version: features::current().version().git_version(),
         machine_id: machine.machine_id.clone(),
         operating_system: "linux".into(),
         os_image: machine.os_image.clone(),
+        running_in_user_namespace: None,
         system_uuid: machine.system_uuid.clone(),
         swap: (machine.swap_bytes > 0).then(|| NodeSwapStatus {
             capacity: i64::try_from(machine.swap_bytes).ok(),

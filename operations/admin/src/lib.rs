@@ -9,6 +9,7 @@ pub mod errors;
 pub mod explain_connection;
 pub mod history;
 pub mod kubeconfig;
+pub mod kubernetes_version;
 pub mod member;
 pub mod poll;
 pub mod report;

@@ -1,6 +1,5 @@
 //! Translates k3s' flags and `K3S_…` variables into Xebec's flags, before clap sees them. What is no word of k3s passes unchanged.
 
-mod feature_gates;
 #[cfg(test)]
 mod page;
 pub mod table;
@@ -9,6 +8,7 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 
 use anyhow::{Result, bail, ensure};
+use features::Switch;
 
 use crate::{Flags, Takes, boolean};
 pub use table::long_name;
@@ -247,16 +247,22 @@ impl<'c> Translation<'c> {
         }
     }
 
+    /// Passes on the items that matter to the cluster. Unlike `--feature-gates`, it only warns about those that are safe to ignore.
     fn feature_gates(&mut self, origin: Origin<'_>, list: &str) {
-        let rejections = feature_gates::rejections(list);
-        if rejections.is_empty() {
-            self.no_effect(origin, "these are the defaults");
-        }
-        for why in rejections {
-            if why.ends_the_start() {
-                self.errors.push(format!("{origin}: {why}"))
-            } else {
-                self.no_effect(origin, why)
+        const FLAG: &str = "feature-gates";
+        for item in Switch::list(list) {
+            match item.and_then(|item| item.check_any().map(|()| item)) {
+                Ok(item) if !item.concerns_the_cluster() => {
+                    self.no_effect(origin, format_args!("{item} holds anyway"));
+                }
+                Ok(item) if self.role.flags.find(FLAG).is_some() => {
+                    self.set(origin, FLAG, Some(&item.to_string()));
+                }
+                Ok(_) => self.no_effect(origin, "feature gates are a setting of masters"),
+                Err(why) if why.is_unsafe_to_ignore() => {
+                    self.errors.push(format!("{origin}: {why}"))
+                }
+                Err(why) => self.no_effect(origin, why),
             }
         }
     }

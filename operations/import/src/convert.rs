@@ -68,7 +68,7 @@ pub struct Converter {
 impl Converter {
     /// Creates a converter. `prefix` is kube-apiserver's `--etcd-prefix`.
     pub fn new(prefix: &str, encryption: EncryptionConfig) -> Self {
-        let table = KindTable::builtin();
+        let table = KindTable::all();
         let kinds = table.iter().filter_map(|kind| {
             let below = kind
                 .storage_prefix
@@ -134,7 +134,7 @@ impl Converter {
         }
         let value = plain.as_deref().unwrap_or(value);
         let key = Bytes::from(format!("{STORAGE_ROOT}/{path}"));
-        let object = match kind.map(|kind| versions::built_in(&kind, value)) {
+        let object = match kind.as_ref().map(|kind| versions::built_in(kind, value)) {
             Some(Err(ConvertError::Version(version))) => {
                 count(
                     &mut self.survey.unsupported,
@@ -147,6 +147,9 @@ impl Converter {
         };
         if object.name().is_empty() {
             return Err(ConvertError::Damaged("it has no name".into()));
+        }
+        if let Some(kind) = kind {
+            self.survey.note_kind(&kind);
         }
         Ok(self
             .admit(&resource, &key, object)

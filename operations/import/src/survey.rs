@@ -2,17 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_machinery::{ObjectExt, STORAGE_ROOT};
+use api_machinery::{Kind, ObjectExt, STORAGE_ROOT};
 use bytes::Bytes;
 use cluster_settings::{ClusterSettings, Values};
+use features::{Features, KubernetesVersion};
 use serde_json::{Value, json};
 
 use crate::components::{self, Component};
 use crate::settings::Sources;
 use crate::{Credentials, SettingsError};
-
-/// The minor version of Kubernetes that Xebec serves. Fields of a later one would be lost without a trace.
-const NEWEST_MINOR: u32 = 36;
 
 pub(crate) type Counts = BTreeMap<String, u64>;
 
@@ -28,10 +26,12 @@ pub enum SurveyError {
          `xebec snapshot restore` restores other data of etcd"
     )]
     NoCluster,
+    /// Fields of a later version would be lost without a trace.
     #[error(
-        "it is of Kubernetes 1.{0}, and this Xebec reads up to 1.{NEWEST_MINOR}: use a newer Xebec"
+        "it is of Kubernetes 1.{minor}, and this Xebec reads up to {newest}: use a newer Xebec",
+        newest = KubernetesVersion::NEWEST
     )]
-    Newer(u32),
+    Newer { minor: u32 },
     #[error(
         "the CA in --pki-dir is another cluster's: it is not in the ConfigMap kube-system/kube-root-ca.crt"
     )]
@@ -54,7 +54,7 @@ pub struct Survey {
     has_default_class: bool,
     has_local_class: bool,
     root_ca: Option<String>,
-    /// The highest Kubernetes minor version among kubelets, API servers and kubeadm's configuration.
+    /// The highest Kubernetes minor version among kubelets, API servers and kubeadm's configuration, and that its kinds need.
     minor: u32,
 }
 
@@ -97,6 +97,13 @@ impl Survey {
             }
             _ => {}
         }
+    }
+
+    /// Notes that the source has an object of `kind`. An older cluster may have switched on a kind that only a later version serves.
+    pub(crate) fn note_kind(&mut self, kind: &Kind) {
+        let mut versions = KubernetesVersion::SUPPORTED.into_iter();
+        let first = versions.find(|version| kind.is_served(Features::of(*version)));
+        self.minor = self.minor.max(first.map_or(0, KubernetesVersion::minor));
     }
 
     fn note_version(&mut self, text: &str, before_minor: &str) {
@@ -142,9 +149,8 @@ impl Survey {
         if !self.has_kube_system {
             return Err(SurveyError::NoCluster);
         }
-        if self.minor > NEWEST_MINOR {
-            return Err(SurveyError::Newer(self.minor));
-        }
+        let minor = self.minor.max(KubernetesVersion::OLDEST.minor());
+        let version = KubernetesVersion::from_minor(minor).ok_or(SurveyError::Newer { minor })?;
         if self
             .root_ca
             .as_ref()
@@ -152,6 +158,9 @@ impl Survey {
         {
             return Err(SurveyError::OtherCa);
         }
-        Ok(self.sources.settings(credentials.is_k3s, given)?)
+        Ok(ClusterSettings {
+            kubernetes_version: version,
+            ..self.sources.settings(credentials.is_k3s, given)?
+        })
     }
 }

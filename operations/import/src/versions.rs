@@ -10,12 +10,18 @@ use api_machinery::{
     Form, Kind, ObjectExt, ObjectMutExt, ProtobufError, Schema, apply_defaults, decode,
     decode_protobuf, is_protobuf, parse_stored,
 };
+use features::KubernetesVersion;
 use prost::Message;
 use serde_json::{Value, json};
 
 use crate::ConvertError;
 
 const BETA_CRD: &str = "apiextensions.k8s.io/v1beta1";
+
+/// Returns the schema with which objects are read. The source's version is known only once all of them have been read.
+fn schema() -> &'static Schema {
+    Schema::of(KubernetesVersion::NEWEST)
+}
 
 /// Returns whether this version of a kind has the same fields as `v1`, except for those that this module converts.
 fn reads_as_v1(api_version: &str, kind: &str) -> bool {
@@ -29,9 +35,9 @@ fn reads_as_v1(api_version: &str, kind: &str) -> bool {
     }
 }
 
-/// The object with today's defaults, as kube-apiserver 1.36 would read it.
+/// The object with today's defaults, as a current kube-apiserver would read it.
 pub fn built_in(kind: &Kind, stored: &[u8]) -> Result<Value, ConvertError> {
-    let (schema, v1) = (Schema::global(), kind.api_version("v1"));
+    let (schema, v1) = (schema(), kind.api_version("v1"));
     let (mut object, written_as) = if is_protobuf(stored) {
         from_protobuf(stored, &v1)?
     } else {
@@ -65,7 +71,7 @@ pub fn built_in(kind: &Kind, stored: &[u8]) -> Result<Value, ConvertError> {
 
 /// Decodes a stored protobuf object, and returns it with the version that it was written in.
 fn from_protobuf(stored: &[u8], v1: &str) -> Result<(Value, String), ConvertError> {
-    let read = |bytes: &[u8]| decode_protobuf(Schema::global(), bytes, ("", ""));
+    let read = |bytes: &[u8]| decode_protobuf(schema(), bytes, ("", ""));
     let damaged = |error: ProtobufError| ConvertError::Damaged(error.to_string());
     match read(stored) {
         Ok(object) => {

@@ -140,13 +140,15 @@ async fn plan<'a>(
         args.rollback || is_one_version,
         "the files contain different versions"
     );
-    if !args.force {
-        let steps: BTreeSet<_> = changes
-            .iter()
-            .map(|change| (&change.from.version, &change.to.version))
-            .collect();
-        for (from, to) in steps {
-            features::check(&cluster.client().await?, from, to).await?;
+    let steps: BTreeSet<_> = changes
+        .iter()
+        .map(|change| (&change.from.version, &change.to.version))
+        .collect();
+    for (from, to) in steps.into_iter().filter(|(from, to)| to < from) {
+        let client = cluster.client().await?;
+        features::check_kubernetes(&client, to).await?;
+        if !args.force {
+            features::check(&client, from, to).await?;
         }
     }
 

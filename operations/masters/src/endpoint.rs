@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use super::bundle::Bundle;
 use super::join::{JoinRequest, JoinResponse};
 use super::member::{peer_url, runs};
-use super::{CertificatesApi, PATH, encryption, settings, witness};
+use super::{CertificatesApi, PATH, encryption, kubernetes_version, settings, witness};
 use crate::backups;
 use crate::redundancy::Redundancy;
 
@@ -76,7 +76,7 @@ impl Extension for Masters {
 }
 
 impl Masters {
-    /// Returns this handler and the handlers for certificates and settings as extensions of the API server.
+    /// Returns this handler and the handlers for certificates, settings and the Kubernetes version as extensions of the API server.
     pub fn into_extensions(
         self,
         current: settings::Current,
@@ -88,12 +88,21 @@ impl Masters {
             server: self.server.clone(),
             pki: self.pki.clone(),
         };
+        let versions = self.versions.clone();
+        let kubernetes = kubernetes_version::Api {
+            store: store.clone(),
+            current: current.clone(),
+            versions: versions.clone(),
+            living: self.living.clone(),
+        };
         vec![
             Arc::new(self),
             Arc::new(certificates),
+            Arc::new(kubernetes),
             Arc::new(settings::Api {
                 store,
                 current,
+                versions,
                 interface,
             }),
         ]
@@ -178,6 +187,7 @@ impl Masters {
         }
         settings::check_join(&master.settings, &self.server)
             .map_err(|error| refused(error.to_string()))?;
+        kubernetes_version::check_join(&self.store, &master.settings).await?;
         super::node_name::check(&self.store, &master.name, request.headers).await?;
         let members = self.add(&master.name, &master.peer_url, false).await?;
         let bundle = Bundle::read(&self.server).map_err(Status::internal_error)?;

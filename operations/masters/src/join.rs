@@ -19,6 +19,7 @@ use super::member::{Member, peer_url};
 use super::{encryption, rejoin, reset, staging, stored_keys};
 use crate::Options;
 use crate::join_token::{JoinToken, Token};
+use crate::kubernetes_version::JOINING_VERSION;
 use crate::settings::LastStart;
 
 /// The file in `DATA_DIR/server` of a master that has joined. It lists the peers that the master's store member asks for its identity.
@@ -172,10 +173,12 @@ pub async fn join(
         "--store-peer-port cannot be 0 on a joining master: the other masters must connect to it"
     );
     let first = first.trim_end_matches('/');
+    let mut settings = options.settings.clone();
+    settings.insert(JOINING_VERSION.into(), crate::version::own().to_string());
     let request = JoinRequest {
         name: member.name.to_owned(),
         peer_url: peer_url(member.advertise_address, member.peer_port),
-        settings: options.settings.clone(),
+        settings,
     };
     let node_key =
         (!options.disable_agent).then(|| node::NodeKey::open(&options.data_dir.join("agent")));

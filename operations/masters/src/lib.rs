@@ -31,6 +31,7 @@ mod join_client;
 pub mod join_token;
 mod journal;
 mod json_key;
+pub mod kubernetes_version;
 mod member;
 pub mod metrics;
 mod node_name;

@@ -247,9 +247,12 @@ impl Restore {
             // Nodes and pods have followed every change of the CA and the service-account key since the snapshot.
             let encrypted = stored_keys::encrypted(&self.server, &Bundle::read(&self.server)?)?;
             puts.push((Bytes::from_static(stored_keys::KEY), encrypted));
-            for key in [settings::KEY, crate::pre_shared::record::KEY] {
-                puts.extend(current.get(&key)?.map(|value| (key, value)));
-            }
+            let key = crate::pre_shared::record::KEY;
+            puts.extend(current.get(&key)?.map(|value| (key, value)));
+            // A record that is damaged leaves the snapshot's in place.
+            let (held, stored) = (current.get(&settings::KEY)?, restored.get(&settings::KEY)?);
+            let record = held.and_then(|held| settings::carried_over(&held, stored).ok());
+            puts.extend(record.map(|value| (settings::KEY, value)));
         }
         found(restored, current.own(), &all, current.revision(), puts)
     }

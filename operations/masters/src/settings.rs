@@ -12,17 +12,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_settings::{ClusterSettings, Values};
+use cluster_settings::{ClusterSettings, KUBERNETES_VERSION, Values};
+use features::KubernetesVersion;
 use file_util::atomic_file::write_private;
 use health::Check;
 use jiff::Timestamp;
-use raft_store::{Error, KeyRange, Store, WatchRequest};
+use raft_store::{Error, KeyRange, RangeRequest, Store, WatchRequest};
 use tokio::sync::watch;
 
 use super::Versions;
 use crate::Options;
 use crate::version::Version;
-use crate::{copy, json_key};
+use crate::{copy, json_key, kubernetes_version};
 pub use api::{Api, Listing, PATH};
 use error::Result;
 pub use error::SettingsError;
@@ -43,12 +44,15 @@ pub type Current = watch::Receiver<ClusterSettings>;
 
 /// Returns the settings according to the local file and the flags, before the store is read. Rejects invalid flags.
 pub fn expected(options: &Options) -> Result<ClusterSettings> {
-    let flags = options.settings.clone();
+    let mut flags = options.settings.clone();
     let Some(saved) = read(&options.data_dir.join("server"))? else {
+        let version = flags.entry(KUBERNETES_VERSION.into());
+        version.or_insert_with(|| KubernetesVersion::NEWEST.into());
         return match ClusterSettings::new(&flags, options.suggests_ipv6) {
             // The cluster's ranges are not known yet, and the defaults say nothing about them.
             Err(_) if options.join.is_some() || options.token.is_some() => {
-                Ok(ClusterSettings::new(&Values::new(), options.suggests_ipv6)?)
+                flags.retain(|flag, _| flag == KUBERNETES_VERSION);
+                Ok(ClusterSettings::new(&flags, options.suggests_ipv6)?)
             }
             settings => Ok(settings?),
         };
@@ -94,10 +98,14 @@ pub async fn decide(
     store: &Store,
     options: &Options,
     name: &str,
-    saved: ClusterSettings,
+    mut saved: ClusterSettings,
     versions: &Versions,
 ) -> Result<Record> {
     let server = options.data_dir.join("server");
+    let has_file = read(&server)?.is_some();
+    if !has_file && is_of_an_older_master(store).await? {
+        saved.kubernetes_version = KubernetesVersion::IMPLIED;
+    }
     let start = Start {
         name,
         flags: &options.settings,
@@ -113,6 +121,11 @@ pub async fn decide(
                 return Err(SettingsError::OlderMaster { flags, reason });
             }
             check_node_addresses(options, &record.settings)?;
+            check_gates(&before, &record.settings, versions)?;
+        }
+        // A first start records nothing yet, so that its flags can be corrected if it fails.
+        if has_file {
+            record.rollout.runs(name, record.settings.features());
         }
         Ok(())
     };
@@ -152,8 +165,33 @@ pub async fn decide(
     Ok(record)
 }
 
+/// Returns whether a store without a file of settings belongs to an existing cluster. A first start saves the file before it stores the
+/// cluster's keys.
+async fn is_of_an_older_master(store: &Store) -> Result<bool> {
+    let request = RangeRequest {
+        range: KeyRange::single(Bytes::from_static(crate::stored_keys::KEY)),
+        ..RangeRequest::default()
+    };
+    Ok(!store.range(request).await?.kvs.is_empty())
+}
+
+/// Refuses to switch a feature gate while a master would ignore that.
+fn check_gates(
+    before: &ClusterSettings,
+    after: &ClusterSettings,
+    versions: &Versions,
+) -> Result<()> {
+    match versions.require(&kubernetes_version::SINCE, "feature gates") {
+        Some(reason) if before.features() != after.features() => Err(SettingsError::OlderMaster {
+            flags: differing(before, after),
+            reason,
+        }),
+        _ => Ok(()),
+    }
+}
+
 /// Applies `change` to the settings record in the store. If there is no record yet, it starts from the `saved` settings.
-async fn update(
+pub(crate) async fn update(
     store: &Store,
     saved: &ClusterSettings,
     change: impl Fn(&mut Record) -> Result<()>,
@@ -183,12 +221,19 @@ pub(crate) fn restored(
     original: Option<Vec<String>>,
 ) -> Result<Option<Bytes>> {
     let saved = read(server)?;
-    let mut record: Record = match (stored, &saved) {
+    let has_run = matches!(LastStart::read(server), LastStart::Ran { .. });
+    let mut record: Record = match (stored, saved.clone()) {
         (Some(json), _) => json_key::decode(&KEY, &json)?,
-        (None, Some(saved)) => Record::new(saved.clone()),
+        (None, Some(mut saved)) => {
+            // Only a cluster of that version lacks the record. The file of an import has the version of its source.
+            if has_run {
+                saved.kubernetes_version = KubernetesVersion::IMPLIED;
+            }
+            Record::new(saved)
+        }
         (None, None) => return Ok(None),
     };
-    let has_run = matches!(LastStart::read(server), LastStart::Ran { .. });
+    record.rollout.forget_masters();
     match saved.filter(|_| has_run && original.is_none() && !copy::is_copy(server)) {
         Some(saved) => record.keep(saved, Timestamp::now()),
         None => LastStart::Restored.write(server)?,
@@ -201,6 +246,21 @@ pub(crate) fn restored(
             .expect("settings are JSON")
             .into(),
     ))
+}
+
+/// The value of [`KEY`] after a restore that keeps the `current` value, with the Kubernetes version of the snapshot, whose value is `stored`.
+pub(crate) fn carried_over(current: &[u8], stored: Option<Bytes>) -> Result<Bytes> {
+    let mut record: Record = json_key::decode(&KEY, current)?;
+    let stored = stored.map(|json| json_key::decode::<Record>(&KEY, &json));
+    let (version, rollout) = match stored.transpose()? {
+        Some(stored) => (stored.settings.kubernetes_version, stored.rollout),
+        None => (KubernetesVersion::IMPLIED, Default::default()),
+    };
+    record.set_version(version, "restore", Timestamp::now());
+    record.rollout = rollout;
+    record.rollout.forget_masters();
+    let json = serde_json::to_vec(&record).expect("settings are JSON");
+    Ok(json.into())
 }
 
 /// Updates the health check of a cluster that is a copy. It fails only if the copy lacks an address at which clients of the original would
@@ -225,6 +285,12 @@ fn report_copy(record: &Record, check: &Check) {
 }
 
 fn warn_about_stale_flags(settings: &ClusterSettings, flags: &Values) {
+    let version = settings.kubernetes_version;
+    if (flags.get(KUBERNETES_VERSION)).is_some_and(|given| *given != version.to_string()) {
+        tracing::warn!(
+            "--{KUBERNETES_VERSION} has no effect, because the cluster has {version}: `xebec cluster kubernetes-version` changes it"
+        );
+    }
     let wanted = settings.with_flags(flags, &Values::new());
     if let Some(wanted) = wanted.ok().filter(|wanted| wanted != settings) {
         tracing::warn!(

@@ -1,13 +1,11 @@
 //! Versions of Xebec: which upgrades and downgrades are allowed, and which formats each version introduced that its predecessor cannot
 //! handle. Pure.
 
+use features::KubernetesVersion;
 pub use semver::Version;
 
 /// The first release, which records its version nowhere.
 pub const FIRST: Version = Version::new(0, 1, 0);
-
-/// `gitVersion` of `/version`.
-pub const OF_API: &str = concat!("v1.36.0+xebec.", env!("CARGO_PKG_VERSION"));
 
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -24,6 +22,17 @@ pub struct SkippedVersion {
 /// Returns the version of this program.
 pub fn own() -> Version {
     Version::parse(env!("CARGO_PKG_VERSION")).expect("cargo has checked it")
+}
+
+/// Returns the first version that supports this version of Kubernetes.
+pub fn first_with(kubernetes: KubernetesVersion) -> Version {
+    let (major, minor) = kubernetes.first_xebec();
+    Version::new(major, minor, 0)
+}
+
+/// Returns the version in what an API server or a node reports, such as `v1.36.0+xebec.0.4.0`. A kubelet reports none.
+pub fn in_git_version(reported: &str) -> Option<Version> {
+    reported.split_once("+xebec.")?.1.parse().ok()
 }
 
 /// Rejects a stopped master's data if version `to` cannot open it. A version opens the data of every earlier version and of the next minor

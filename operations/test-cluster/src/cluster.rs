@@ -65,7 +65,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a test cluster from a state, and returns once the API is served.
+    /// Starts a test cluster from a state, and returns once the API is served. The process must have the state's features.
     pub async fn start(options: Options, State { header, objects }: State) -> Result<Self> {
         let directory = TempDir::create("/tmp")?;
         // Syncing the certificates would take longer than the rest of the start.
@@ -243,7 +243,7 @@ fn config(options: &Options, header: &Header, directory: &Path) -> Result<Contro
         autoscaling: Default::default(),
         node_lifecycle: options.node_lifecycle,
         default_tolerations: options.default_tolerations,
-        version: masters::version::OF_API.into(),
+        version: header.settings.kubernetes_version.git_version(),
         store_cluster_id: 1,
         isolation: Isolation::when(move || is_isolated),
         health: Health::default(),

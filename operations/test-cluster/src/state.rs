@@ -99,6 +99,10 @@ impl State {
         Ok((state, notes))
     }
 
+    pub fn settings_mut(&mut self) -> &mut ClusterSettings {
+        &mut self.header.settings
+    }
+
     /// Returns whether the state contains the driver of the StorageClass `local`.
     pub fn has_local_storage(&self) -> bool {
         let key = format!("/registry/csidrivers/{LOCAL_DRIVER}");

@@ -6,6 +6,7 @@ mod high_availability;
 mod import;
 mod join;
 mod kubeadm;
+mod kubernetes_version;
 mod pre_shared_token;
 mod quota;
 mod s3;

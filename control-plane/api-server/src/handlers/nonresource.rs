@@ -175,14 +175,17 @@ fn index(core: &Core) -> Response {
     Response::json(StatusCode::OK, json!({"paths": paths}).to_string())
 }
 
+/// Serves `/version` with the fields of KEP-4330. Unlike upstream, it does not report a newer binary's version: clients such as Helm choose
+/// APIs by `minor` and `gitVersion`, and must not notice an upgrade of Xebec.
 fn version(core: &Core, _cx: &Context, _rest: &str) -> Result<Response, Status> {
+    let minor = features::current().version().minor();
     let body = json!({
         "major": "1",
-        "minor": "36",
+        "minor": minor.to_string(),
         "emulationMajor": "1",
-        "emulationMinor": "36",
+        "emulationMinor": minor.to_string(),
         "minCompatibilityMajor": "1",
-        "minCompatibilityMinor": "35",
+        "minCompatibilityMinor": (minor - 1).to_string(),
         "gitVersion": core.settings.version,
         "gitCommit": core.settings.commit,
         "gitTreeState": "clean",

@@ -4,8 +4,6 @@ use std::time::Duration;
 
 use k8s_openapi::jiff::SignedDuration;
 
-/// The version that the node reports: the Kubernetes that it behaves as, and which agent it is.
-pub const KUBELET_VERSION: &str = concat!("v1.36.0+xebec.", env!("CARGO_PKG_VERSION"));
 /// How often the node status is computed, as the kubelet's `nodeStatusUpdateFrequency`.
 pub const STATUS_UPDATE_PERIOD: Duration = Duration::from_secs(10);
 /// The interval at which an unchanged node status is still written, as the kubelet's `nodeStatusReportFrequency`.

@@ -9,8 +9,6 @@ use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 use crate::interfaces::Dependencies;
 use crate::probes::http_get::{GetError, Target};
 
-/// The `User-Agent` of the HTTP requests of lifecycle hooks.
-const USER_AGENT: &str = "kube-lifecycle/1.36";
 /// How long a hook may take where nothing else limits it.
 const TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
@@ -61,10 +59,11 @@ impl Hook<'_> {
 
     /// Sends the hook's HTTP GET; any response is a success. If the server does not speak HTTPS, the request is retried over HTTP.
     async fn get(&self, target: Target) -> Result<(), GetError> {
-        let Err(error) = target.get(USER_AGENT, TIMEOUT).await else {
+        let agent = format!("kube-lifecycle/{}", features::current().version());
+        let Err(error) = target.get(&agent, TIMEOUT).await else {
             return Ok(());
         };
-        if !error.is_plain_http() || target.without_tls().get(USER_AGENT, TIMEOUT).await.is_err() {
+        if !error.is_plain_http() || target.without_tls().get(&agent, TIMEOUT).await.is_err() {
             return Err(error);
         }
         let host = target.authority();

@@ -16,7 +16,10 @@ use crate::probes::http_get;
 use crate::probes::http_get::Target;
 
 /// The `User-Agent` of the requests of probes.
-pub(super) const USER_AGENT: &str = "kube-probe/1.36";
+pub(super) fn user_agent() -> String {
+    format!("kube-probe/{}", features::current().version())
+}
+
 /// The longest output that an event shows, in bytes.
 const OUTPUT_LIMIT: usize = 10 * 1024;
 
@@ -105,7 +108,7 @@ async fn exec(runtime: &dyn Runtime, id: &str, command: Vec<String>, limit: Dura
 }
 
 async fn http(target: &Target, limit: Duration) -> Outcome {
-    match target.get(USER_AGENT, limit).await {
+    match target.get(&user_agent(), limit).await {
         Ok(response) if (200..300).contains(&response.status) => Outcome::Success,
         Ok(response) if (300..400).contains(&response.status) => Outcome::Warning(format!(
             "Probe terminated redirects, Response body: {}",

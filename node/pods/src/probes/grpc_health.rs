@@ -45,7 +45,7 @@ pub async fn check(
         format!("{host}:{port}")
     };
     let endpoint = Endpoint::from_shared(format!("http://{authority}"))?
-        .user_agent(super::check::USER_AGENT)?;
+        .user_agent(super::check::user_agent())?;
     let channel = endpoint
         .connect()
         .await

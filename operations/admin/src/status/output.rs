@@ -2,6 +2,7 @@
 
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
+use features::KubernetesVersion;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -10,6 +11,7 @@ use super::workloads::MAX_SHOWN;
 use super::{Status, backup, masters, nodes};
 use crate::certificate;
 use crate::certificate::Issuing;
+use crate::kubernetes_version::{next_version, summary};
 
 impl Status {
     pub fn text(&self) -> String {
@@ -35,6 +37,8 @@ impl Status {
                 .iter()
                 .map(|all| certificate::table(all).to_string()),
         );
+        let versions = self.kubernetes_versions();
+        parts.extend(versions.map(|(version, next)| summary(version, next.is_none())));
         parts.extend((!self.workloads.is_empty()).then(|| self.workload_table()));
         let held = self.held_back.iter().flatten();
         let held = held.map(|held| {
@@ -59,6 +63,12 @@ impl Status {
         parts
             .join("\n\n")
             .replace(|c: char| c.is_control() && c != '\n', " ")
+    }
+
+    /// Returns the cluster's version of Kubernetes, and the one that it can be raised to.
+    fn kubernetes_versions(&self) -> Option<(KubernetesVersion, Option<KubernetesVersion>)> {
+        let reported = self.api.version.as_deref()?;
+        Some((reported.parse().ok()?, next_version(reported)))
     }
 
     fn workload_table(&self) -> String {
@@ -92,9 +102,13 @@ impl Status {
         let redundancy = self.redundancy.as_ref().map(|view| {
             json!({"voters": view.voters, "healthyVoters": view.healthy_voters, "failureTolerance": view.failure_tolerance(), "notes": view.notes})
         });
+        let kubernetes = self.kubernetes_versions().map(|(version, next)| {
+            json!({"version": version, "endOfLife": version.end_of_life(), "available": next})
+        });
         json!({
             "healthy": self.problems.0.is_empty(),
             "api": self.api,
+            "kubernetes": kubernetes,
             "masters": self.masters.as_ref().map(|all| Value::from_iter(all.iter().map(master))),
             "nodes": self.nodes.as_ref().map(|all| Value::from_iter(all.iter().map(nodes::json))),
             "redundancy": redundancy,

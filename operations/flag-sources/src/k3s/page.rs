@@ -19,7 +19,7 @@ fn table(title: &str, rows: &[Row], dashes: &str) -> String {
             Effect::Component(_) => "translated as below".to_owned(),
             Effect::TokenFile => "the flag without `-file`, with the file's content".to_owned(),
             Effect::FeatureGates => {
-                "No effect: gates keep their defaults. To switch one off, or a restriction on, is **refused**.".to_owned()
+                "`--feature-gates`, for the whole cluster. A gate that Xebec cannot switch has no effect; to switch it off, or a restriction on, is **refused**.".to_owned()
             }
             Effect::RuntimeConfig => {
                 "No effect: the default APIs are served. To switch one off is **refused**."

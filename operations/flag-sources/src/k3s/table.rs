@@ -16,7 +16,7 @@ pub enum Effect {
     Component(&'static [Row]),
     /// The setting's value is a file that holds the value of the same flag without `-file`.
     TokenFile,
-    /// The setting's value is a list of feature gates, which is accepted unless it switches one off.
+    /// The setting's value is a list of feature gates, of which those that Xebec can switch take effect.
     FeatureGates,
     /// The setting's value is a list of API versions, which is accepted unless it switches one off.
     RuntimeConfig,
@@ -194,6 +194,7 @@ pub const ANY_COMPONENT: &[Row] = &[
     ("kube-api-qps kube-api-burst", Needless("clients in the process have no rate limit of their own")),
     ("tls-cipher-suites tls-min-version=VersionTLS12", Needless("only TLS 1.2 and 1.3 with ECDHE and AES-GCM or ChaCha20-Poly1305 are offered")),
     ("feature-gates", FeatureGates),
+    ("emulated-version", Renamed("kubernetes-version")),
     ("*", Refused(NO_SUCH_SETTING)),
 ];
 

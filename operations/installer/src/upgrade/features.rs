@@ -1,10 +1,10 @@
 //! What a cluster uses that an older version would ignore.
 
-use admin::member;
+use admin::{kubernetes_version, member};
 use anyhow::{Result, ensure};
 use cluster_settings::CRON_TIME_ZONE;
 use kube::Client;
-use masters::version::Version;
+use masters::version::{self, Version};
 use serde_json::Value;
 
 const V0_3: Version = Version::new(0, 3, 0);
@@ -68,6 +68,25 @@ fn unknown_to_0_3(round_trip_ms: u64, is_copy: bool) -> Vec<String> {
         needs.push("the isolation of a restored copy".to_owned());
     }
     needs
+}
+
+/// Rejects a downgrade to a version whose masters would not start with the cluster's version of Kubernetes or its feature gates.
+pub async fn check_kubernetes(client: &Client, to: &Version) -> Result<()> {
+    let Some(listing) = kubernetes_version::get(client).await? else {
+        return Ok(());
+    };
+    let kubernetes = listing.version;
+    ensure!(
+        *to >= version::first_with(kubernetes),
+        "Xebec {to} lacks Kubernetes {kubernetes}: first run `xebec cluster kubernetes-version 1.{}`",
+        kubernetes.minor() - 1
+    );
+    ensure!(
+        *to >= V0_5 || listing.suits_older_masters,
+        "Xebec {to} does not start while a feature gate is switched, or a lowering of the Kubernetes version is unfinished: \
+         `xebec cluster kubernetes-version` shows both, and `xebec cluster settings --unset feature-gates` resets the gates"
+    );
+    Ok(())
 }
 
 /// Rejects a downgrade after which a feature in use would stop working.

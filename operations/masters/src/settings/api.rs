@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::error::{Result, SettingsError};
-use super::{Current, Record, Setting, update};
+use super::{Current, Record, Setting, check_gates, update};
+use crate::Versions;
 use crate::member::{listens, socket_address};
 
 pub const PATH: &str = "/xebec/settings";
@@ -28,6 +29,7 @@ pub struct Listing {
 pub struct Api {
     pub store: Store,
     pub current: Current,
+    pub versions: Versions,
     /// This master's `--network-interface`.
     pub interface: Option<String>,
 }
@@ -70,9 +72,11 @@ impl Api {
     async fn change(&self, body: &[u8], user: &str) -> Result<Record> {
         let change = serde_json::from_slice(body).map_err(SettingsError::MalformedRequest)?;
         self.update(|record| {
-            let before = record.settings.api_vip;
+            let before = record.settings.clone();
             record.change(&change, user, Timestamp::now())?;
-            if let Some(vip) = record.settings.api_vip.filter(|vip| Some(*vip) != before) {
+            check_gates(&before, &record.settings, &self.versions)?;
+            let vip = record.settings.api_vip;
+            if let Some(vip) = vip.filter(|_| vip != before.api_vip) {
                 node::VirtualIp::check(vip, self.interface.as_deref())
                     .map_err(|error| SettingsError::UnusableVip(error.into()))?;
             }

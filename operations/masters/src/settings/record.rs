@@ -1,15 +1,20 @@
 //! The cluster's settings as the store holds them, and what may change them (ADR 0072). Pure.
 
+mod stored;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_settings::{ClusterSettings, Invalid, Values, joined};
+use cluster_settings::{
+    ClusterSettings, FEATURE_GATES, Invalid, KUBERNETES_VERSION, Values, joined,
+};
+use features::{KubernetesVersion, Rejection, Switch};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::LastStart;
+use crate::kubernetes_version::Rollout;
 
 /// The settings with addresses that only one cluster can hold.
 const ADDRESSES: [&str; 2] = ["api-vip", "load-balancer-pool"];
@@ -19,7 +24,7 @@ const LOCAL_STORAGE: &str = "local-storage";
 /// The cluster's settings as the store holds them. A master of version 0.3 knows only the first two fields, and drops the others when its
 /// flags change.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(rename_all = "camelCase", remote = "Self")]
 pub struct Record {
     pub settings: ClusterSettings,
     /// The changeable flags of each master's last start, keyed by master. Masters without such flags are omitted.
@@ -33,6 +38,8 @@ pub struct Record {
     /// The original cluster, while this cluster is a copy of it.
     #[serde(default)]
     pub original: Option<Original>,
+    #[serde(default, skip_serializing_if = "Rollout::is_empty")]
+    pub(crate) rollout: Rollout,
 }
 
 /// What a copy knows of the cluster whose snapshot it was restored from.
@@ -73,6 +80,10 @@ pub enum ChangeError {
     Contradiction(String),
     #[error("disable: {0:?} is not one of coredns, servicelb, local-storage")]
     UnknownComponent(String),
+    #[error("{KUBERNETES_VERSION}: change it with `xebec cluster kubernetes-version VERSION`")]
+    KubernetesVersion,
+    #[error("{FEATURE_GATES}: {0}")]
+    FeatureGate(Rejection),
 }
 
 /// One cluster setting, as it is shown to the operator.
@@ -94,6 +105,7 @@ impl Record {
             disable_local_storage: false,
             origins: Values::new(),
             original: None,
+            rollout: Rollout::default(),
         }
     }
 
@@ -152,6 +164,9 @@ impl Record {
         let before = self.values();
         let changeable = ClusterSettings::changeable(&before);
         for name in change.set.keys().chain(&change.unset).cloned() {
+            if name == KUBERNETES_VERSION {
+                return Err(ChangeError::KubernetesVersion);
+            }
             if !changeable.contains_key(&name) {
                 let changeable = Vec::from_iter(changeable.into_keys()).join(", ");
                 return Err(ChangeError::NotChangeable { name, changeable });
@@ -165,6 +180,10 @@ impl Record {
         if let Some(name) = disabled.split(',').find(|name| !is_known(name)) {
             return Err(ChangeError::UnknownComponent(name.to_owned()));
         }
+        for item in Switch::list(change.set.get(FEATURE_GATES).map_or("", String::as_str)) {
+            item.and_then(|item| item.check(self.settings.kubernetes_version))
+                .map_err(ChangeError::FeatureGate)?;
+        }
         let removed = change
             .unset
             .iter()
@@ -177,10 +196,21 @@ impl Record {
         Ok(())
     }
 
-    /// Replaces a snapshot's settings with those that the restoring master last knew.
+    /// Sets the version of Kubernetes. `origin` says who or what has changed it.
+    pub(crate) fn set_version(&mut self, version: KubernetesVersion, origin: &str, now: Timestamp) {
+        let before = self.values();
+        self.settings.kubernetes_version = version;
+        self.note_changes(&before, origin, now);
+    }
+
+    /// Replaces a snapshot's settings with those that the restoring master last knew. The version of Kubernetes stays, because it belongs
+    /// to the snapshot's objects.
     pub fn keep(&mut self, settings: ClusterSettings, now: Timestamp) {
         let before = self.values();
-        self.settings = settings;
+        self.settings = ClusterSettings {
+            kubernetes_version: self.settings.kubernetes_version,
+            ..settings
+        };
         self.note_changes(&before, "kept through a restore", now);
     }
 

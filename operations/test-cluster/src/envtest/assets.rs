@@ -6,25 +6,35 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use features::KubernetesVersion;
 use file_util::atomic_file;
 
 pub const ETCD: &str = "etcd";
 pub const API_SERVER: &str = "kube-apiserver";
 /// The name of a marker file in the assets folder. If it exists, the folder's API server runs garbage collection.
 const GARBAGE_COLLECTION: &str = "garbage-collection";
+/// The name of a file in the assets folder that holds the version of Kubernetes. Without it, the API server has the newest.
+const VERSION: &str = "kubernetes-version";
 /// The controllers that run when garbage collection is enabled. The last three remove finalizers that admission adds, which would otherwise
 /// block the deletion of namespaces and owned objects.
 const COLLECTORS: &str = "garbage-collector-controller,namespace-controller,persistentvolumeclaim-protection-controller,\
                           persistentvolume-protection-controller,volumeattributesclass-protection-controller";
 
+/// How the API server of a folder differs from the default.
+#[derive(Clone, Copy, Hash)]
+pub struct Variant {
+    pub collects_garbage: bool,
+    pub version: Option<KubernetesVersion>,
+}
+
 /// Creates or updates the folder, also while tests use it, and returns its absolute path.
-pub fn create(folder: Option<&Path>, collects_garbage: bool) -> Result<PathBuf> {
+pub fn create(folder: Option<&Path>, variant: Variant) -> Result<PathBuf> {
     let program = std::env::current_exe().context("cannot find this program")?;
     let folder = std::path::absolute(match folder {
         Some(folder) => folder.to_owned(),
-        None => default_folder(&program, collects_garbage)?,
+        None => default_folder(&program, variant)?,
     })?;
-    fill(&folder, &program, collects_garbage).with_context(|| {
+    fill(&folder, &program, variant).with_context(|| {
         format!(
             "cannot use {}; --dir chooses another folder",
             folder.display()
@@ -42,27 +52,29 @@ pub fn controllers(program: &Path) -> &'static str {
     }
 }
 
-/// Returns the default assets folder. Each program and garbage collection setting has its own folder, so that suites can run side by side.
+/// The version of Kubernetes that the API server at this path has by default, as text.
+pub fn version(program: &Path) -> String {
+    let chosen = fs::read_to_string(program.with_file_name(VERSION));
+    chosen.unwrap_or_else(|_| KubernetesVersion::NEWEST.into())
+}
+
+/// Returns the default assets folder. Each program and variant has its own folder, so that suites can run side by side.
 /// Each version has its own too, because `go test` reuses cached results while the variable keeps its value.
-fn default_folder(program: &Path, collects_garbage: bool) -> Result<PathBuf> {
+fn default_folder(program: &Path, variant: Variant) -> Result<PathBuf> {
     let variable = |name| {
         std::env::var_os(name)
             .filter(|value| !value.is_empty())
             .map(PathBuf::from)
     };
     let cache = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
-    let identity = (
-        program,
-        masters::version::own().to_string(),
-        collects_garbage,
-    );
+    let identity = (program, masters::version::own().to_string(), variant);
     let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(identity);
     Ok(cache
         .context("HOME is not set: name a folder with --dir")?
         .join(format!("xebec/envtest/{hash:016x}")))
 }
 
-fn fill(folder: &Path, program: &Path, collects_garbage: bool) -> Result<()> {
+fn fill(folder: &Path, program: &Path, variant: Variant) -> Result<()> {
     fs::create_dir_all(folder)?;
     let links = [ETCD, API_SERVER].map(|name| folder.join(name));
     for path in &links {
@@ -78,7 +90,16 @@ fn fill(folder: &Path, program: &Path, collects_garbage: bool) -> Result<()> {
     if let Some(installed) = node::find_program("kubectl").filter(|_| !kubectl.exists()) {
         link(&std::path::absolute(installed)?, &kubectl)?;
     }
-    if collects_garbage {
+    match variant.version {
+        Some(version) => {
+            // Another suite may read it meanwhile.
+            let draft = folder.join(format!("{VERSION}.{}", rand::random::<u32>()));
+            fs::write(&draft, version.to_string())?;
+            fs::rename(draft, folder.join(VERSION))?;
+        }
+        None => atomic_file::remove(&folder.join(VERSION))?,
+    }
+    if variant.collects_garbage {
         fs::write(folder.join(GARBAGE_COLLECTION), "")?
     } else {
         atomic_file::remove(&folder.join(GARBAGE_COLLECTION))?

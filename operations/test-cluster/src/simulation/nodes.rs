@@ -71,8 +71,16 @@ fn status(node: &Value, new_address: impl FnOnce() -> Ipv4Addr) -> Value {
     }
     if status.text(&["nodeInfo", "kubeletVersion"]).is_empty() {
         status["nodeInfo"] = json!({
-            "kubeletVersion": masters::version::OF_API, "operatingSystem": "linux", "architecture": ARCHITECTURE, "osImage": "simulated",
+            "kubeletVersion": features::current().version().git_version(), "operatingSystem": "linux", "architecture": ARCHITECTURE, "osImage": "simulated",
         });
+    }
+    if status["declaredFeatures"].is_null() {
+        // Without them, the scheduler and admission would refuse pods and resizes that a real node takes.
+        status["declaredFeatures"] = json!([
+            "InPlacePodLevelResourcesVerticalScaling",
+            "InPlacePodVerticalScalingInitContainers",
+            "RestartAllContainersOnContainerExits",
+        ]);
     }
     for pressure in ["MemoryPressure", "DiskPressure", "PIDPressure"] {
         if condition(&status, pressure)["status"] != "True" {

@@ -26,8 +26,11 @@ const CONCURRENCY: usize = 24;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_route_needs_its_own_permission_and_exposes_or_changes_nothing_else() -> Result<()> {
     let provider = IdentityProvider::start()?;
-    let cluster =
-        Cluster::control_plane_and(&logins::flags(&provider)?.each_ref().map(String::as_str))?;
+    let flags = logins::flags(&provider)?;
+    let mut flags = Vec::from_iter(flags.iter().map(String::as_str));
+    // The examples and the list of built-in permissions are of this version.
+    flags.push("--kubernetes-version=1.36");
+    let cluster = Cluster::control_plane_and(&flags)?;
     let outside = Api::new(cluster.anonymous_client().await?);
     let api = Api::new(cluster.client_without_retries().await?);
     custom::define(&api).await?;

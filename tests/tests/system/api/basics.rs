@@ -36,7 +36,7 @@ fn kubectl_works_as_on_any_kubernetes() -> Result<()> {
 }
 
 fn verbs(kubectl: &Kubectl) -> Result<()> {
-    contains(&kubectl.run("version")?, "Server Version: v1.36")?;
+    contains(&kubectl.run("version")?, "Server Version: v1.37")?;
     contains(
         &kubectl.run("api-resources")?,
         "deployments                         deploy",

@@ -44,7 +44,7 @@ async fn typed_objects_round_trip() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let client = cluster.client().await?;
     let version = client.apiserver_version().await?;
-    ensure!(version.git_version.starts_with("v1.36"), "{version:?}");
+    ensure!(version.git_version.starts_with("v1.37"), "{version:?}");
     let api: Api<ConfigMap> = Api::default_namespaced(client.clone());
     let made = api
         .create(&PostParams::default(), &config_map("a", "1"))

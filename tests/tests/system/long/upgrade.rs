@@ -1,4 +1,4 @@
-//! A rolling upgrade from the last release and its rollback, under load.
+//! A rolling upgrade from the last release and its rollback, under load. In between, Kubernetes is raised and lowered.
 
 use anyhow::{Result, ensure};
 use tests::{binary, contains, released};
@@ -25,5 +25,7 @@ fn masters_and_nodes_are_upgraded_and_rolled_back_under_load() -> Result<()> {
     ensure!(
         printed.matches("way back of").count() == 5 && printed.matches("kill leader").count() == 2
     );
+    contains(&printed, "Kubernetes 1.37")?;
+    contains(&printed, "Kubernetes 1.36")?;
     contains(&printed, "containers     holds")
 }

@@ -113,7 +113,7 @@ fn rejected_import_names_its_cause_and_leaves_no_files() -> Result<()> {
     }
     check("", "db/saved --etcd-prefix /other", "no Kubernetes cluster")?;
     check("", "db/saved --pki-dir db", "ca.crt is missing")?;
-    let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "a"}, "status": {"nodeInfo": {"kubeletVersion": "v1.37.0"}}});
+    let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "a"}, "status": {"nodeInfo": {"kubeletVersion": "v1.99.0"}}});
     let ca = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": "kube-system", "name": "kube-root-ca.crt"}});
     for (key, value, expect) in [
         (
@@ -127,7 +127,7 @@ fn rejected_import_names_its_cause_and_leaves_no_files() -> Result<()> {
             "--encryption-provider-config",
         ),
         ("podgroups/a/b", "{}", "--skip-unsupported"),
-        ("minions/a", &node.to_string(), "Kubernetes 1.37"),
+        ("minions/a", &node.to_string(), "Kubernetes 1.99"),
         (
             "configmaps/kube-system/kube-root-ca.crt",
             &ca.to_string(),

@@ -200,7 +200,7 @@ fn settings(joining: &Joining, flags: &[&str]) -> Result<()> {
     for (name, wanted) in [
         ("apiVersion", "kubeadm.k8s.io/v1beta4"),
         ("kind", "ClusterConfiguration"),
-        ("kubernetesVersion", "v1.36.0"),
+        ("kubernetesVersion", "v1.37.0"),
         (
             "controlPlaneEndpoint",
             joining.server.trim_start_matches("https://"),

@@ -136,3 +136,27 @@ fn workloads_run_and_end_on_simulated_nodes() -> Result<()> {
     shows(kubectl, "get pv -o name", "")?;
     cluster.finish()
 }
+
+#[test]
+fn the_cluster_has_the_version_of_kubernetes_that_the_flag_names() -> Result<()> {
+    let home = Home::new()?;
+    let cluster = home.start("--kubernetes-version 1.36 --simulated-nodes 1")?;
+    shows(&cluster.kubectl, "get nodes", "v1.36.0+xebec")?;
+    tests::contains(&cluster.kubectl.run("version")?, "Server Version: v1.36")?;
+    cluster.finish()?;
+    let printed = run(
+        &mut home.command("xebec", "envtest --kubernetes-version 1.36"),
+        "",
+    )?
+    .ok()?;
+    let api_server = std::path::Path::new(printed.trim()).join("kube-apiserver");
+    let version = run(
+        &mut home.command(
+            "/usr/bin/env",
+            &format!("{} --version", api_server.display()),
+        ),
+        "",
+    )?
+    .ok()?;
+    tests::contains(&version, "Kubernetes v1.36.0")
+}

@@ -9,7 +9,7 @@ use super::{health, platform};
 use crate::endpoints::body::ResponseBody;
 use crate::endpoints::{Context, Response};
 use crate::handlers::Core;
-use crate::metrics::{features, remove_resources};
+use crate::metrics::{feature_gates, remove_resources};
 use crate::storage::cache::custom_prefix;
 
 pub(super) fn run(core: &Core, cx: &Context, rest: &str) -> Result<Response, Status> {
@@ -23,7 +23,7 @@ pub(super) fn run(core: &Core, cx: &Context, rest: &str) -> Result<Response, Sta
             page = component.page();
             page.tasks(core.metrics.runtime.metrics().num_alive_tasks());
             build_info(core, &mut page);
-            features::write(&mut page);
+            feature_gates::write(&mut page);
             if component == Component::ApiServer {
                 objects(core, &mut page);
                 flow_control(core, &mut page);
@@ -64,12 +64,13 @@ fn component(query: &str) -> Result<Component, Status> {
 
 fn build_info(core: &Core, page: &mut Page) {
     let platform = format!("{}/{}", std::env::consts::OS, platform());
+    let minor = features::current().version().minor().to_string();
     let labels = [
         ("compiler", "rustc"),
         ("git_commit", &core.settings.commit),
         ("git_version", &core.settings.version),
         ("major", "1"),
-        ("minor", "36"),
+        ("minor", &minor),
         ("platform", &platform),
     ];
     let help = "The version that is running; always 1";

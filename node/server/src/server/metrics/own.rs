@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use component_metrics::{Component, Kind, Page};
 use k8s_openapi::api::core::v1;
-use node_core::config::{Identity, fixed};
+use node_core::config::Identity;
 use node_core::pod_set::PodSet;
 use node_core::{metrics, spec, tls};
 
@@ -46,10 +46,12 @@ pub(super) async fn page(context: &Context) -> Result<String, tonic::Status> {
         &[("node", config.node_name.as_str())],
         1.0,
     );
+    let version = features::current().version();
+    let (git_version, minor) = (version.git_version(), version.minor().to_string());
     let build = [
-        ("git_version", fixed::KUBELET_VERSION),
+        ("git_version", git_version.as_str()),
         ("major", "1"),
-        ("minor", "36"),
+        ("minor", minor.as_str()),
     ];
     one(
         "kubernetes_build_info",

@@ -109,6 +109,8 @@ class Xebec(ControlPlane):
     def __init__(self, settings: Settings, program: Path) -> None:
         super().__init__(settings)
         flags = ["disable=local-storage", "disable=servicelb", "cluster-cidr=10.64.0.0/12"]
+        # The recordings are of this version.
+        flags.append("kubernetes-version=1.36")
         flags += [f"{name}={value}" for name, value in settings.flags.items()]
         if settings.scheduler:
             flags.append(f"scheduler-config={self.file('scheduler.yaml')}")

@@ -1,0 +1,27 @@
+//! `kubernetes_feature_enabled`: for each gate of the cluster's version, whether its feature works. Gates of upstream's internals are left
+//! out.
+//!
+//! Upstream: `staging/src/k8s.io/component-base/metrics/prometheus/feature`.
+
+use component_metrics::{Kind, Page};
+use features::{Gate, Stage, Verdict};
+
+pub(crate) fn write(page: &mut Page) {
+    let (metric, current) = ("kubernetes_feature_enabled", features::current());
+    page.family(metric, Kind::Gauge, "Whether a feature of Kubernetes works");
+    for gate in Gate::ALL.iter().copied() {
+        let (spec, verdict) = (gate.spec(current.version()), gate.verdict());
+        let Some(spec) = spec.filter(|_| verdict != Verdict::Internal) else {
+            continue;
+        };
+        let stage = match spec.stage {
+            Stage::Alpha => "ALPHA",
+            Stage::Beta => "BETA",
+            Stage::Stable => "",
+            Stage::Deprecated => "DEPRECATED",
+        };
+        let works = current.enabled(gate) && verdict != Verdict::Lacks;
+        let labels = [("name", gate.name()), ("stage", stage)];
+        page.series(metric, &labels, works.into(), None);
+    }
+}

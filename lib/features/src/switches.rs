@@ -1,0 +1,213 @@
+//! The items of `--feature-gates`, and which of them Xebec can obey.
+//!
+//! Upstream: `Set` in `component-base/featuregate/feature_gate.go`.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+use crate::{Features, Gate, KubernetesVersion, Verdict};
+
+/// Gates that are switched on in order to forbid something.
+const RESTRICTING: [Gate; 2] = [
+    Gate::KubeletRegistrationGetOnExistsOnly,
+    Gate::ManifestBasedAdmissionControlConfig,
+];
+
+/// The reason why an item in a list of feature gates cannot be obeyed. It holds the gate's name.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Rejection {
+    #[error("expected NAME=true or NAME=false for {0}")]
+    Malformed(String),
+    #[error("{0} is not a feature gate of this version of Kubernetes")]
+    Unknown(String),
+    #[error("{0} cannot be switched on, because Xebec lacks the feature")]
+    Lacking(String),
+    #[error("{0} cannot be switched on in this version of Kubernetes")]
+    FixedOff(String),
+    #[error("{0} cannot be switched off; remove it")]
+    FixedOn(String),
+}
+
+impl Rejection {
+    /// Returns whether it would be unsafe to go on without the item. A gate may be switched off for security. A gate that cannot be switched
+    /// on only lacks its feature, which is unsafe only if the feature is a restriction.
+    pub fn is_unsafe_to_ignore(&self) -> bool {
+        match self {
+            Self::Malformed(_) | Self::FixedOn(_) => true,
+            Self::Lacking(name) | Self::FixedOff(name) => {
+                RESTRICTING.iter().any(|gate| gate.name() == name)
+            }
+            Self::Unknown(_) => false,
+        }
+    }
+}
+
+/// One item of a list of feature gates, such as `HPAScaleToZero=true`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Switch {
+    name: String,
+    on: bool,
+}
+
+impl FromStr for Switch {
+    type Err = Rejection;
+
+    fn from_str(item: &str) -> Result<Self, Rejection> {
+        let (name, value) = item.split_once('=').unwrap_or((item, ""));
+        // A gate may name its component, and Kubernetes itself is `kube`.
+        let name = name.trim().trim_start_matches("kube:").to_owned();
+        match value.trim() {
+            "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok(Self { name, on: true }),
+            "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok(Self { name, on: false }),
+            _ => Err(Rejection::Malformed(name)),
+        }
+    }
+}
+
+impl fmt::Display for Switch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={}", self.name, self.on)
+    }
+}
+
+impl Switch {
+    /// Parses each item of a list that is separated by commas.
+    pub fn list(text: &str) -> impl Iterator<Item = Result<Self, Rejection>> {
+        let items = text.split(',').filter(|item| !item.trim().is_empty());
+        items.map(str::parse)
+    }
+
+    /// Succeeds if a cluster of `version` that is given this item behaves as the item says.
+    pub fn check(&self, version: KubernetesVersion) -> Result<(), Rejection> {
+        let name = self.name.clone();
+        let gate = match (self.name.as_str(), self.on) {
+            ("AllAlpha", false) => return Ok(()),
+            ("AllAlpha" | "AllBeta", true) => return Err(Rejection::FixedOff(name)),
+            ("AllBeta", false) => return Err(Rejection::FixedOn(name)),
+            _ => Gate::from_name(&name).ok_or_else(|| Rejection::Unknown(name.clone()))?,
+        };
+        match (gate.verdict(), self.on) {
+            (Verdict::Internal, _) | (Verdict::Lacks, false) => Ok(()),
+            (Verdict::Lacks, true) => Err(Rejection::Lacking(name)),
+            (_, on) if on == gate.default_in(version) || gate.is_switchable(version) => Ok(()),
+            (_, true) => Err(Rejection::FixedOff(name)),
+            (_, false) => Err(Rejection::FixedOn(name)),
+        }
+    }
+
+    /// Succeeds if [`Self::check`] does for any version. Flags are read before the cluster's version is known, and must stay valid when
+    /// it changes.
+    pub fn check_any(&self) -> Result<(), Rejection> {
+        let mut older = KubernetesVersion::SUPPORTED.into_iter();
+        if older.any(|version| self.check(version).is_ok()) {
+            return Ok(());
+        }
+        self.check(KubernetesVersion::NEWEST)
+    }
+
+    /// Returns whether the effect of this item depends on the cluster, which must therefore be told of it.
+    pub fn concerns_the_cluster(&self) -> bool {
+        let mut versions = KubernetesVersion::SUPPORTED.into_iter();
+        self.check_any().is_ok()
+            && (self.switchable_gate().is_some() || versions.any(|one| self.check(one).is_err()))
+    }
+
+    fn switchable_gate(&self) -> Option<Gate> {
+        Gate::from_name(&self.name).filter(|gate| gate.verdict() == Verdict::Switchable)
+    }
+}
+
+impl Gate {
+    pub fn is_switchable(self, version: KubernetesVersion) -> bool {
+        self.verdict() == Verdict::Switchable && self.spec(version).is_some_and(|spec| !spec.locked)
+    }
+}
+
+/// The values that a cluster was given for gates that can be switched.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Switches(BTreeMap<Gate, bool>);
+
+impl Switches {
+    /// Returns the features of `version` with those of the values that it allows.
+    pub fn features(&self, version: KubernetesVersion) -> Features {
+        let allowed = self
+            .0
+            .iter()
+            .filter(|(gate, _)| gate.is_switchable(version));
+        allowed.fold(Features::of(version), |features, (gate, on)| {
+            features.with(*gate, *on)
+        })
+    }
+}
+
+/// Keeps the last item of each gate that can be switched.
+impl FromIterator<Switch> for Switches {
+    fn from_iter<I: IntoIterator<Item = Switch>>(items: I) -> Self {
+        let values = items.into_iter();
+        let values = values.filter_map(|item| Some((item.switchable_gate()?, item.on)));
+        Self(values.collect())
+    }
+}
+
+impl fmt::Display for Switches {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let items = self.0.iter();
+        let items = items.map(|(gate, on)| format!("{}={on}", gate.name()));
+        f.write_str(&Vec::from_iter(items).join(","))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_that_holds_is_accepted_and_the_others_are_rejected_by_name() {
+        for (item, expected) in [
+            ("ImageVolume=true", None),
+            (" kube:WatchList = True", None),
+            ("AllAlpha=0", None),
+            ("EventedPLEG=false", None),
+            ("KubeletTracing=false", None),
+            ("BtreeWatchCache=false", None),
+            ("HPAScaleToZero=false", None),
+            ("WatchList=false", Some(("WatchList cannot", true))),
+            ("AllBeta=false", Some(("AllBeta cannot", true))),
+            ("EnvFiles", Some(("expected NAME=true", true))),
+            ("AllBeta=true", Some(("AllBeta cannot", false))),
+            ("EventedPLEG=true", Some(("Xebec lacks", false))),
+            ("Nope=true", Some(("Nope is not", false))),
+            (
+                "KubeletRegistrationGetOnExistsOnly=true",
+                Some(("Xebec lacks", true)),
+            ),
+        ] {
+            let checked = item.parse::<Switch>().and_then(|item| item.check_any());
+            match (checked, expected) {
+                (Ok(()), None) => {}
+                (Err(why), Some((text, is_unsafe))) => {
+                    assert!(why.to_string().contains(text), "{item}: {why}");
+                    assert_eq!(why.is_unsafe_to_ignore(), is_unsafe, "{item}");
+                }
+                (checked, _) => panic!("{item}: {checked:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn every_accepted_value_of_a_feature_that_xebec_has_takes_effect() {
+        let has = |gate: &&Gate| matches!(gate.verdict(), Verdict::Has | Verdict::Switchable);
+        for gate in Gate::ALL.iter().filter(has) {
+            for version in KubernetesVersion::SUPPORTED {
+                for on in [false, true] {
+                    let item: Switch = format!("{}={on}", gate.name()).parse().unwrap();
+                    let stored = Switches::from_iter([item.clone()]).to_string();
+                    let features = Switches::from_iter(Switch::list(&stored).flatten());
+                    let holds = features.features(version).enabled(*gate) == on;
+                    assert_eq!(item.check(version).is_ok(), holds, "{item} in {version}");
+                }
+            }
+        }
+    }
+}

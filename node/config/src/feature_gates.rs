@@ -1,0 +1,34 @@
+//! The kubelet's `featureGates`. A node has the gates of its cluster, so they change nothing, and never fail its start.
+
+use features::Switch;
+
+/// Returns why items of the list do not take effect, unless all of them hold anyway.
+pub(super) fn without_effect(list: &str) -> Option<String> {
+    let reasons = Switch::list(list).filter_map(|item| {
+        match item.and_then(|item| item.check_any().map(|()| item)) {
+            Ok(item) if item.concerns_the_cluster() => Some(format!(
+                "all nodes get their gates from the masters, which take --feature-gates={item}"
+            )),
+            Ok(_) => None,
+            Err(why) => Some(why.to_string()),
+        }
+    });
+    let reasons = Vec::from_iter(reasons);
+    (!reasons.is_empty()).then(|| reasons.join("; "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_gates_that_may_differ_from_the_cluster_give_a_warning() {
+        assert_eq!(without_effect("NodeSwap=true,EventedPLEG=false"), None);
+        for (list, expected) in [
+            ("NodeSwap=false", "NodeSwap cannot be switched off"),
+            ("HPAScaleToZero=true", "--feature-gates=HPAScaleToZero=true"),
+        ] {
+            assert!(without_effect(list).unwrap().contains(expected), "{list}");
+        }
+    }
+}

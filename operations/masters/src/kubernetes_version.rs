@@ -1,0 +1,51 @@
+//! Changes of the cluster's Kubernetes version and feature gates (ADR 0145).
+//!
+//! Both are settings of the cluster, and a master reads them once, at its start. After a change the masters restart one at a time
+//! (`follower`), and the settings record shows how far they are (`rollout`). The API raises and lowers the version (`api`), unless
+//! something is in the way (`obstacles`).
+
+mod api;
+mod follower;
+mod obstacles;
+mod rollout;
+
+use api_machinery::{Reason, Status};
+use cluster_settings::Values;
+use raft_store::Store;
+
+use crate::settings::{KEY, Record};
+use crate::version::{self, Version};
+pub(crate) use api::Api;
+pub use api::{Change, Listing, Master, PATH};
+pub use follower::Follower;
+pub(crate) use rollout::Rollout;
+
+/// The first version of Xebec in which the Kubernetes version and the feature gates are settings.
+pub const SINCE: Version = Version::new(0, 5, 0);
+/// The key among the settings of a join request that holds the joining master's version. Older masters refuse a further field of the
+/// request, but ignore a further setting.
+pub(crate) const JOINING_VERSION: &str = "xebec-version";
+
+/// Refuses a joining master that could not serve the cluster, before it becomes a member.
+pub(crate) async fn check_join(store: &Store, settings: &Values) -> Result<(), Status> {
+    let record = crate::json_key::get::<Record>(store, KEY).await;
+    let record = record.map_err(|error| Status::service_unavailable(error.to_string()))?;
+    let Some((_, record)) = record.filter(|(_, record)| !record.suits_older_masters()) else {
+        return Ok(());
+    };
+    let needed = version::first_with(record.settings.kubernetes_version).max(SINCE);
+    let joining = settings.get(JOINING_VERSION);
+    if joining.is_some_and(|text| text.parse::<Version>().is_ok_and(|has| has >= needed)) {
+        return Ok(());
+    }
+    let features = record.settings.features();
+    let why = format!("the cluster has Kubernetes {features}, and needs Xebec {needed} or later");
+    Err(Status::new(409, Reason::Conflict, why))
+}
+
+/// Returns the names of the masters that are members of the store, without the witness and without masters that have never started.
+fn members(store: &Store) -> Vec<String> {
+    let members = store.status().members.into_iter();
+    let masters = members.filter(|one| !one.name.is_empty() && !store.is_witness(one.id));
+    masters.map(|master| master.name).collect()
+}

@@ -1,0 +1,165 @@
+//! The API at `/xebec/kubernetes-version`: GET shows the version and how far the masters are, and POST begins a change. It is for
+//! administrators: no default role grants access to the path.
+
+use api_machinery::{Reason, Status};
+use api_server::{Extension, ExtensionRequest};
+use async_trait::async_trait;
+use control_plane::LivingMasters;
+use features::KubernetesVersion;
+use http::Method;
+use jiff::Timestamp;
+use raft_store::Store;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::obstacles;
+use crate::Versions;
+use crate::settings::{Current, Record, SettingsError, update};
+
+pub const PATH: &str = "/xebec/kubernetes-version";
+
+/// The request to raise or lower the version.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Change {
+    pub version: KubernetesVersion,
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// The response to every request.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Listing {
+    pub version: KubernetesVersion,
+    /// The newest version that the responding master supports.
+    pub newest: String,
+    pub masters: Vec<Master>,
+    /// Whether the cluster behaves as Xebec 0.4 would, so that it can be rolled back to that.
+    pub suits_older_masters: bool,
+    /// The objects that were written during the last lowering, which was therefore undone.
+    pub undone_by: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Master {
+    pub name: String,
+    /// The version with which it has last started, and the feature gates that differed from their defaults.
+    pub kubernetes: String,
+    pub up: bool,
+    /// Whether it is restarting for a change.
+    pub restarting: bool,
+    /// Whether it has the cluster's features and, in a lowering, what it wrote before has been checked.
+    pub done: bool,
+}
+
+pub struct Api {
+    pub store: Store,
+    pub current: Current,
+    pub versions: Versions,
+    pub living: LivingMasters,
+}
+
+#[async_trait]
+impl Extension for Api {
+    fn path(&self) -> &'static str {
+        PATH
+    }
+
+    async fn call(&self, request: ExtensionRequest<'_>) -> Result<Value, Status> {
+        let record = match (request.method, request.rest) {
+            (&Method::GET, "") => self.update(|_| {}).await?,
+            (&Method::POST, "") => self.change(&request.body, &request.user.name).await?,
+            (_, "") => return Err(Status::method_not_allowed()),
+            _ => return Err(Status::no_such_path()),
+        };
+        serde_json::to_value(self.list(&record)).map_err(Status::internal_error)
+    }
+}
+
+impl Api {
+    async fn change(&self, body: &[u8], user: &str) -> Result<Record, Status> {
+        let change: Change =
+            serde_json::from_slice(body).map_err(|error| Status::bad_request(error.to_string()))?;
+        let (held, to) = (self.update(|_| {}).await?, change.version);
+        let from = held.settings.kubernetes_version;
+        if from == to {
+            return Ok(held);
+        }
+        let mut wanted = held.clone();
+        let stepped = wanted.change_version(to, user, Timestamp::now());
+        stepped.map_err(|error| Status::bad_request(error.to_string()))?;
+        let found = self.obstacles(&wanted, from).await;
+        let found = found.map_err(|error| Status::service_unavailable(error.to_string()))?;
+        if !found.is_empty() {
+            let fix = if to < from {
+                "delete or change these"
+            } else {
+                "upgrade or remove these machines"
+            };
+            let list = found.join("\n  ");
+            let why = format!(
+                "the cluster stays at Kubernetes {from}; to go to {to}, first {fix}:\n  {list}"
+            );
+            return Err(Status::new(409, Reason::Conflict, why));
+        }
+        if change.dry_run {
+            return Ok(held);
+        }
+        self.update(|record| {
+            // The checks hold only for this step. If the version has changed meanwhile, the response shows that.
+            if record.settings.kubernetes_version == from {
+                let _ = record.change_version(to, user, Timestamp::now());
+            }
+        })
+        .await
+    }
+
+    async fn obstacles(
+        &self,
+        wanted: &Record,
+        from: KubernetesVersion,
+    ) -> Result<Vec<String>, raft_store::Error> {
+        let to = wanted.settings.kubernetes_version;
+        let mut found = obstacles::machines(&self.store, &self.versions, to).await?;
+        if to < from {
+            found.extend(obstacles::objects(&self.store, &wanted.settings, from).await?);
+        }
+        Ok(found)
+    }
+
+    fn list(&self, record: &Record) -> Listing {
+        let rollout = &record.rollout;
+        let master = |name: String| Master {
+            kubernetes: rollout.features_of(&name),
+            up: self.living.borrow().contains_key(&name),
+            restarting: rollout.restarting.as_ref() == Some(&name),
+            done: record.is_current(&name)
+                && (rollout.lowering.as_ref()).is_none_or(|one| one.checked.contains(&name)),
+            name,
+        };
+        Listing {
+            version: record.settings.kubernetes_version,
+            newest: KubernetesVersion::NEWEST.into(),
+            masters: super::members(&self.store)
+                .into_iter()
+                .map(master)
+                .collect(),
+            suits_older_masters: record.suits_older_masters(),
+            undone_by: rollout.undone_by.clone(),
+        }
+    }
+
+    async fn update(&self, change: impl Fn(&mut Record) + Sync) -> Result<Record, Status> {
+        let current = self.current.borrow().clone();
+        let updated = update(&self.store, &current, |record| {
+            change(record);
+            Ok(())
+        });
+        updated.await.map_err(|error| match error {
+            SettingsError::Store(_) => Status::service_unavailable(error.to_string()),
+            _ => Status::internal_error(error),
+        })
+    }
+}

@@ -1,0 +1,146 @@
+//! The task with which a master follows changes of the cluster's features: it restarts in its turn, and as the leader it finishes a
+//! lowering. All state is in the store, so a master may be killed at any point.
+
+use std::time::Duration;
+
+use control_plane::LivingMasters;
+use features::Features;
+use health::Check;
+use jiff::Timestamp;
+use raft_store::{KeyRange, Store, WatchRequest};
+use tokio::time::{Instant, sleep};
+
+use super::obstacles;
+use super::rollout::View;
+use crate::settings::{Current, KEY, Record, SettingsError, update};
+
+/// The interval at which an unfinished change looks at leadership and heartbeats, and the delay after a failed store call.
+const POLL: Duration = Duration::from_secs(1);
+/// How long a master waits for its turn before its health check fails.
+const SLOW_TURN: Duration = Duration::from_secs(120);
+
+pub struct Follower {
+    pub store: Store,
+    pub name: String,
+    /// The features with which this master has started.
+    pub running: Features,
+    pub current: Current,
+    pub living: LivingMasters,
+    pub check: Check,
+}
+
+impl Follower {
+    /// Records the features of this master, and so creates the record of a new cluster. [`Self::restart_due`] repeats a failed write.
+    pub async fn announce(&self) {
+        let runs = self.update(|record| record.rollout.runs(&self.name, self.running));
+        if let Err(error) = runs.await {
+            tracing::warn!(%error, "failed to record this master's version of Kubernetes; retrying");
+        }
+    }
+
+    /// Returns when this master must restart to get the cluster's features. Call it once the master serves, which ends its previous turn.
+    pub async fn restart_due(&self) {
+        while let Err(error) = self.follow().await {
+            tracing::debug!(%error, "failed to follow the cluster's version of Kubernetes; retrying");
+            sleep(POLL).await;
+        }
+    }
+
+    async fn follow(&self) -> Result<(), SettingsError> {
+        let mut changes = self.store.watch(WatchRequest {
+            range: KeyRange::single(KEY),
+            ..WatchRequest::default()
+        })?;
+        let mut waits_since = None;
+        loop {
+            let (leads, view) = (self.store.leader().is_leader, self.view());
+            // The other masters must see this one's heartbeat before the next one leaves.
+            let has_heartbeat = self.living.borrow().contains_key(&self.name);
+            let is_seen = has_heartbeat || self.store.disk_status().is_low;
+            let record = self.update(|record| {
+                if is_seen {
+                    self.take_turn(record, leads, &view);
+                }
+            });
+            let record = record.await?;
+            let is_outdated = record.settings.features() != self.running;
+            let has_turn = record.rollout.restarting.as_ref() == Some(&self.name);
+            if is_outdated && has_turn {
+                let features = record.settings.features();
+                tracing::info!("the cluster has Kubernetes {features} now: restarting");
+                return Ok(());
+            }
+            waits_since = is_outdated.then(|| waits_since.unwrap_or_else(Instant::now));
+            self.report(waits_since, record.awaited_by(&self.name, leads, &view));
+            if leads && let Some(checked) = record.due_check(&view) {
+                self.check_lowering(&record, &checked).await?;
+            }
+            let is_unfinished = is_outdated || !is_seen || record.rollout.lowering.is_some();
+            tokio::select! {
+                changed = changes.next() => drop(changed.map_err(|_| SettingsError::WatchEnded)?),
+                () = sleep(POLL), if is_unfinished => {}
+            }
+        }
+    }
+
+    /// Ends this master's previous turn, and takes the next one if the master is outdated and need not wait.
+    fn take_turn(&self, record: &mut Record, leads: bool, view: &View) {
+        record.rollout.serves(&self.name, self.running);
+        if !record.is_current(&self.name) && record.awaited_by(&self.name, leads, view).is_none() {
+            record.rollout.restarting = Some(self.name.clone());
+        }
+    }
+
+    fn report(&self, waits_since: Option<Instant>, awaited: Option<String>) {
+        match awaited.filter(|_| waits_since.is_some_and(|since| since.elapsed() > SLOW_TURN)) {
+            Some(master) => self.check.fail_with_fix(
+                format_args!(
+                    "this master still has Kubernetes {}, and restarts after the master {master}",
+                    self.running
+                ),
+                format_args!(
+                    "start {master} and read its log, or run `xebec member remove {master}`"
+                ),
+            ),
+            None => self.check.pass(),
+        }
+    }
+
+    async fn check_lowering(&self, seen: &Record, checked: &[String]) -> Result<(), SettingsError> {
+        let Some(lowering) = &seen.rollout.lowering else {
+            return Ok(());
+        };
+        let found = obstacles::objects(&self.store, &seen.settings, lowering.from).await?;
+        let view = self.view();
+        self.update(|record| {
+            // Otherwise the search is out of date, and is repeated.
+            if record == seen {
+                record.conclude_check(checked, &found, &view, Timestamp::now());
+            }
+        })
+        .await?;
+        if !found.is_empty() {
+            tracing::warn!(
+                objects = found.join("; "),
+                "objects that the lower version of Kubernetes lacks were written while the masters restarted: raising the version again"
+            );
+        }
+        Ok(())
+    }
+
+    fn view(&self) -> View {
+        let members = super::members(&self.store);
+        let mut living = members.clone();
+        living.retain(|name| self.living.borrow().contains_key(name));
+        View { members, living }
+    }
+
+    async fn update(&self, change: impl Fn(&mut Record)) -> Result<Record, SettingsError> {
+        let current = self.current.borrow().clone();
+        update(&self.store, &current, |record| {
+            change(record);
+            Ok(())
+        })
+        .await
+    }
+}

@@ -1,0 +1,185 @@
+//! Finds what is in the way of a change of the Kubernetes version: machines that do not know a higher version, and objects that a lower
+//! version lacks.
+
+use api_machinery::versions::unavailable;
+use api_machinery::{Kind, KindTable, ObjectExt, parse_stored};
+use bytes::Bytes;
+use cluster_settings::ClusterSettings;
+use features::{Features, KubernetesVersion};
+use raft_store::{Error, KeyRange, RangeRequest, Store};
+use serde_json::Value;
+
+use crate::{Versions, version};
+
+const NODES: &str = "/registry/minions/";
+const KUBELET_VERSION: [&str; 3] = ["status", "nodeInfo", "kubeletVersion"];
+/// The signer of the ClusterTrustBundle that a controller keeps for the API server's CA.
+const API_SERVER_SIGNER: &str = "kubernetes.io/kube-apiserver-serving";
+/// The number of objects in one read.
+const PAGE: i64 = 200;
+/// The number of obstacles that are named. The rest is counted.
+const MAX_NAMED: usize = 50;
+
+/// The obstacles that were found.
+#[derive(Default)]
+struct Found {
+    named: Vec<String>,
+    further: usize,
+}
+
+impl Found {
+    fn add(&mut self, obstacle: Option<String>) {
+        if self.named.len() < MAX_NAMED {
+            self.named.extend(obstacle);
+        } else {
+            self.further += usize::from(obstacle.is_some());
+        }
+    }
+
+    fn lines(mut self) -> Vec<String> {
+        let further = (self.further > 0).then(|| format!("and {} more", self.further));
+        self.named.extend(further);
+        self.named
+    }
+}
+
+/// Returns a line for each master and node that cannot be in a cluster of the version `to`.
+pub(super) async fn machines(
+    store: &Store,
+    versions: &Versions,
+    to: KubernetesVersion,
+) -> Result<Vec<String>, Error> {
+    let (mut found, needed) = (Found::default(), version::first_with(to));
+    for master in super::members(store) {
+        let has = versions.of(&master).filter(|has| *has < needed);
+        found.add(has.map(|has| format!("master {master} runs Xebec {has}, and needs {needed}")));
+    }
+    each(store, NODES, |node| {
+        let why = node_obstacle(node.text(&KUBELET_VERSION), to);
+        found.add(why.map(|why| format!("node {} {why}", node.name())));
+    })
+    .await?;
+    Ok(found.lines())
+}
+
+/// Returns why a node that reports this version cannot be in a cluster of the version `to`. An agent takes the cluster's version. A kubelet
+/// may be older than the cluster, but not newer.
+fn node_obstacle(reported: &str, to: KubernetesVersion) -> Option<String> {
+    let needed = version::first_with(to);
+    if let Some(has) = version::in_git_version(reported) {
+        return (has < needed).then(|| format!("runs Xebec {has}, and needs {needed}"));
+    }
+    let minor: u32 = reported.split('.').nth(1)?.parse().ok()?;
+    (minor > to.minor()).then(|| format!("runs the kubelet {reported}, which is newer than {to}"))
+}
+
+/// Returns a line for each object that a cluster with the settings `lowered` would hide or could not fulfil, unlike at the version `from`.
+pub(super) async fn objects(
+    store: &Store,
+    lowered: &ClusterSettings,
+    from: KubernetesVersion,
+) -> Result<Vec<String>, Error> {
+    let (from, to) = (lowered.feature_gates.features(from), lowered.features());
+    let (mut found, table) = (Found::default(), KindTable::of(from));
+    // Secrets are encrypted, and Events expire. No version adds a field to either.
+    let kinds = table.iter();
+    for kind in kinds.filter(|kind| !["Secret", "Event"].contains(&&*kind.kind)) {
+        if let Some(prefix) = kind.storage_list_prefix(None) {
+            each(store, &prefix, |object| {
+                found.add(object_obstacle(kind, object, from, to));
+            })
+            .await?;
+        }
+    }
+    Ok(found.lines())
+}
+
+fn object_obstacle(kind: &Kind, object: &Value, from: Features, to: Features) -> Option<String> {
+    let version = to.version();
+    let why = if kind.is_served(to) {
+        let mut fields = unavailable(kind, object, to);
+        fields.retain(|path| !unavailable(kind, object, from).contains(path));
+        (!fields.is_empty()).then(|| format!("{version} lacks {}", fields.join(", ")))?
+    } else {
+        (!is_made_by_xebec(kind, object)).then(|| format!("{version} lacks this kind"))?
+    };
+    Some(match object.namespace() {
+        "" => format!("{} {}: {why}", kind.kind, object.name()),
+        namespace => format!("{} {namespace}/{}: {why}", kind.kind, object.name()),
+    })
+}
+
+/// Returns whether a controller or a node makes this object, and would make it again. A pod that asks for a certificate is itself in the way.
+fn is_made_by_xebec(kind: &Kind, object: &Value) -> bool {
+    match &*kind.kind {
+        "ClusterTrustBundle" => object.text(&["spec", "signerName"]) == API_SERVER_SIGNER,
+        "PodCertificateRequest" => true,
+        _ => false,
+    }
+}
+
+/// Calls `visit` with each object below `prefix`.
+async fn each(store: &Store, prefix: &str, mut visit: impl FnMut(&Value)) -> Result<(), Error> {
+    let mut range = KeyRange::prefix(Bytes::from(prefix.to_owned()));
+    loop {
+        let request = RangeRequest {
+            range: range.clone(),
+            limit: PAGE,
+            ..RangeRequest::default()
+        };
+        let page = store.range(request).await?;
+        let objects = page.kvs.iter().filter_map(|kv| parse_stored(&kv.value));
+        objects.for_each(|object| visit(&object));
+        match page.kvs.last().filter(|_| page.more) {
+            Some(last) => range.key = [&last.key[..], b"\0"].concat().into(),
+            None => return Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn old_agents_prevent_a_raise_and_new_kubelets_a_lowering() {
+        let (old, new) = (KubernetesVersion::V1_36, KubernetesVersion::V1_37);
+        for (reported, to, is_obstacle) in [
+            ("v1.36.0+xebec.0.4.0", new, true),
+            ("v1.36.0+xebec.0.5.0", new, false),
+            ("v1.37.0+xebec.0.5.0", old, false),
+            ("v1.35.2+k3s1", new, false),
+            ("v1.37.1+k3s1", old, true),
+            ("", old, false),
+        ] {
+            let found = node_obstacle(reported, to);
+            assert_eq!(found.is_some(), is_obstacle, "{reported} to {to}");
+        }
+    }
+
+    #[test]
+    fn only_objects_that_users_have_asked_for_prevent_a_lowering() {
+        let volume = json!({"name": "v", "projected": {"sources": [{"clusterTrustBundle": {"name": "a", "path": "b"}}]}});
+        #[rustfmt::skip]
+        let cases = [
+            ("certificates.k8s.io", "ClusterTrustBundle", json!({"spec": {"trustBundle": "x"}}), Some("ClusterTrustBundle a: 1.36 lacks this kind")),
+            ("certificates.k8s.io", "ClusterTrustBundle", json!({"spec": {"signerName": API_SERVER_SIGNER}}), None),
+            ("", "Pod", json!({"spec": {"volumes": [volume]}}), Some("clusterTrustBundle")),
+            ("", "Pod", json!({"spec": {"containers": [{"name": "a"}]}}), None),
+            ("", "Node", json!({"status": {"nodeInfo": {"runningInUserNamespace": false}}}), None),
+            ("autoscaling", "HorizontalPodAutoscaler", json!({"apiVersion": "autoscaling/v2", "spec": {"minReplicas": 0}}), Some("minReplicas")),
+        ];
+        let [old, new] = [KubernetesVersion::V1_36, KubernetesVersion::V1_37].map(Features::of);
+        let table = KindTable::of(new);
+        for (group, kind, mut object, expected) in cases {
+            object["metadata"] = json!({"name": "a"});
+            let found = object_obstacle(table.kind(group, kind).unwrap(), &object, new, old);
+            match (found, expected) {
+                (Some(found), Some(part)) => assert!(found.contains(part), "{found}"),
+                (found, _) => assert_eq!(found.as_deref(), expected, "{object}"),
+            }
+        }
+    }
+}

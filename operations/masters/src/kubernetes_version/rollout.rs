@@ -1,0 +1,159 @@
+//! How far the masters are in a change of the cluster's features, and which of them restarts next. Pure.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use features::{Features, KubernetesVersion};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::settings::Record;
+
+const IMPLIED: Features = Features::of(KubernetesVersion::IMPLIED);
+
+/// A part of the settings record, so that it changes in one transaction with the settings.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Rollout {
+    /// The features with which each master has last started, as text. A master that is missing has the implied ones.
+    running: BTreeMap<String, String>,
+    /// The master that is restarting. It keeps its turn until it is ready or removed, so a change that breaks it breaks no second master.
+    pub(super) restarting: Option<String>,
+    pub(super) lowering: Option<Lowering>,
+    /// The objects because of which the last lowering was undone.
+    pub(super) undone_by: Vec<String>,
+}
+
+/// A lowering during which a master may still accept writes of the higher version.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Lowering {
+    pub from: KubernetesVersion,
+    /// The masters that had the lower version before the last search for objects in the way began.
+    pub checked: Vec<String>,
+}
+
+/// The masters as one of them sees them.
+pub(super) struct View {
+    pub members: Vec<String>,
+    /// The members that have a heartbeat.
+    pub living: Vec<String>,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the version changes by one minor at a time: go from {0} to its neighbour first")]
+pub(super) struct SkippedVersion(pub KubernetesVersion);
+
+impl Rollout {
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Records that `master` has started with `features`.
+    pub(crate) fn runs(&mut self, master: &str, features: Features) {
+        if features == IMPLIED {
+            self.running.remove(master);
+        } else {
+            self.running.insert(master.to_owned(), features.to_string());
+        }
+    }
+
+    /// Records that `master` serves with `features`, which ends its turn.
+    pub(super) fn serves(&mut self, master: &str, features: Features) {
+        self.runs(master, features);
+        self.restarting.take_if(|holder| holder == master);
+    }
+
+    pub(super) fn features_of(&self, master: &str) -> String {
+        let recorded = self.running.get(master).cloned();
+        recorded.unwrap_or_else(|| IMPLIED.to_string())
+    }
+
+    /// Forgets what the masters did, because a restore has replaced them.
+    pub(crate) fn forget_masters(&mut self) {
+        self.running.clear();
+        self.restarting = None;
+        if let Some(lowering) = &mut self.lowering {
+            lowering.checked.clear();
+        }
+    }
+}
+
+impl Record {
+    /// Returns whether a master of Xebec 0.4 would serve this cluster correctly.
+    pub(crate) fn suits_older_masters(&self) -> bool {
+        self.settings.features() == IMPLIED && self.rollout.lowering.is_none()
+    }
+
+    /// Returns whether `master` has started with the cluster's features.
+    pub(super) fn is_current(&self, master: &str) -> bool {
+        self.rollout.features_of(master) == self.settings.features().to_string()
+    }
+
+    /// Returns the master whose restart `master` must wait for. The leader comes last, so that leadership moves only once.
+    pub(super) fn awaited_by(&self, master: &str, leads: bool, view: &View) -> Option<String> {
+        let holder = self.rollout.restarting.iter();
+        let holder = holder.filter(|holder| view.members.contains(holder));
+        let followers = view.living.iter();
+        let followers = followers.filter(|other| leads && !self.is_current(other));
+        let mut all = holder.chain(followers);
+        all.find(|other| *other != master).cloned()
+    }
+
+    /// Begins a change of the version that `user` has requested.
+    pub(super) fn change_version(
+        &mut self,
+        to: KubernetesVersion,
+        user: &str,
+        now: Timestamp,
+    ) -> Result<(), SkippedVersion> {
+        let from = self.settings.kubernetes_version;
+        if from == to {
+            return Ok(());
+        }
+        if from.minor().abs_diff(to.minor()) > 1 {
+            return Err(SkippedVersion(from));
+        }
+        self.rollout.lowering = (to < from).then(|| Lowering {
+            from,
+            checked: Vec::new(),
+        });
+        self.rollout.undone_by.clear();
+        self.set_version(to, &format!("command of {user}"), now);
+        Ok(())
+    }
+
+    /// Returns the masters that have the lower version, if a lowering needs another search for objects in the way. A master could write
+    /// such objects until it restarted, so only a search that begins after the last restart is conclusive.
+    pub(super) fn due_check(&self, view: &View) -> Option<Vec<String>> {
+        let lowering = self.rollout.lowering.as_ref()?;
+        let current = view.members.iter().filter(|one| self.is_current(one));
+        let current = Vec::from_iter(current.cloned());
+        let is_quiet = view.living.iter().all(|one| current.contains(one));
+        let is_new = current.len() == view.members.len() || current != lowering.checked;
+        (is_quiet && is_new).then_some(current)
+    }
+
+    /// Applies the result of a search that began when the masters in `checked` had the lower version. Objects in the way undo the
+    /// lowering.
+    pub(super) fn conclude_check(
+        &mut self,
+        checked: &[String],
+        obstacles: &[String],
+        view: &View,
+        now: Timestamp,
+    ) {
+        let Some(mut lowering) = self.rollout.lowering.take() else {
+            return;
+        };
+        if !obstacles.is_empty() {
+            self.rollout.undone_by = obstacles.to_vec();
+            self.set_version(lowering.from, "undoing of a lowering", now);
+        } else if !view.members.iter().all(|one| checked.contains(one)) {
+            lowering.checked = checked.to_vec();
+            self.rollout.lowering = Some(lowering);
+        }
+    }
+}

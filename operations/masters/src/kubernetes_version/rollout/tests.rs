@@ -1,0 +1,121 @@
+//! Tests of the order of restarts, of lowerings, and of what Xebec 0.4 can read meanwhile.
+
+use cluster_settings::{ClusterSettings, Values};
+
+use super::*;
+
+const OLD: KubernetesVersion = KubernetesVersion::V1_36;
+const NEW: KubernetesVersion = KubernetesVersion::V1_37;
+const NOW: Timestamp = Timestamp::UNIX_EPOCH;
+
+/// Each letter is a master.
+fn names(letters: &str) -> Vec<String> {
+    letters.chars().map(String::from).collect()
+}
+
+fn view(members: &str, living: &str) -> View {
+    View {
+        members: names(members),
+        living: names(living),
+    }
+}
+
+fn implied() -> Record {
+    Record::new(ClusterSettings::new(&Values::new(), false).unwrap())
+}
+
+/// Changes the version, and restarts the masters in `restarted`.
+fn changed(mut record: Record, to: KubernetesVersion, restarted: &str) -> Record {
+    record.change_version(to, "jane", NOW).unwrap();
+    for master in names(restarted) {
+        record.rollout.serves(&master, Features::of(to));
+    }
+    record
+}
+
+fn lowered(restarted: &str) -> Record {
+    changed(changed(implied(), NEW, "abc"), OLD, restarted)
+}
+
+#[test]
+fn masters_restart_one_at_a_time_and_the_leader_last() {
+    #[rustfmt::skip]
+    let cases = [
+        // Whether a leads, the members, the living, those that have restarted, whose turn it is, whom a waits for.
+        (false, "abc", "abc", "", None, None),
+        (true, "abc", "abc", "b", None, Some("c")),
+        (true, "abc", "abc", "bc", None, None),
+        (true, "abc", "ab", "b", None, None),
+        (false, "abc", "ac", "b", Some("b"), Some("b")),
+        (false, "ac", "ac", "", Some("b"), None),
+        (false, "abc", "abc", "", Some("a"), None),
+    ];
+    for (leads, members, living, restarted, turn, expected) in cases {
+        let mut record = changed(implied(), NEW, restarted);
+        record.rollout.restarting = turn.map(String::from);
+        let awaited = record.awaited_by("a", leads, &view(members, living));
+        assert_eq!(
+            awaited.as_deref(),
+            expected,
+            "{living} {restarted} {turn:?}"
+        );
+    }
+}
+
+#[test]
+fn a_lowering_ends_only_with_a_search_after_the_last_restart() {
+    assert_eq!(lowered("ab").due_check(&view("abc", "abc")), None);
+    let (mut record, one_down) = (lowered("ab"), view("abc", "ab"));
+    let checked = record.due_check(&one_down).unwrap();
+    // The third master comes back during the search.
+    record.conclude_check(&checked, &[], &one_down, NOW);
+    assert_eq!(record.due_check(&one_down), None);
+    assert!(!record.suits_older_masters());
+    assert_eq!(record.due_check(&view("ab", "ab")), Some(names("ab")));
+    record.rollout.serves("c", Features::of(OLD));
+    let checked = record.due_check(&one_down).unwrap();
+    record.conclude_check(&checked, &[], &one_down, NOW);
+    assert!(record.suits_older_masters() && record.rollout.is_empty());
+}
+
+#[test]
+fn an_object_that_was_written_during_a_lowering_undoes_it() {
+    let mut record = lowered("abc");
+    record.conclude_check(&names("abc"), &names("x"), &view("abc", "abc"), NOW);
+    assert_eq!(record.settings.kubernetes_version, NEW);
+    assert_eq!(record.rollout.undone_by, ["x"]);
+    assert!(record.rollout.lowering.is_none() && !record.is_current("a"));
+}
+
+#[test]
+fn older_masters_can_read_the_record_only_while_they_would_serve_it_correctly() {
+    #[derive(Deserialize)]
+    struct Older {
+        #[serde(rename = "settings")]
+        _settings: Values,
+    }
+    for (record, is_readable) in [
+        (implied(), true),
+        (changed(implied(), NEW, ""), false),
+        (lowered("abc"), false),
+    ] {
+        let json = serde_json::to_vec(&record).unwrap();
+        assert_eq!(serde_json::from_slice::<Record>(&json).unwrap(), record);
+        match serde_json::from_slice::<Older>(&json) {
+            Ok(_) => assert!(is_readable),
+            Err(error) => assert!(!is_readable && error.to_string().contains("needs Xebec 0.5")),
+        }
+    }
+}
+
+#[test]
+fn a_restore_brings_the_version_of_its_snapshot() {
+    let stored = |record: &Record| bytes::Bytes::from(serde_json::to_vec(record).unwrap());
+    let raised = changed(implied(), NEW, "abc");
+    for (current, snapshot, expected) in [(&raised, None, OLD), (&implied(), Some(&raised), NEW)] {
+        let json = crate::settings::carried_over(&stored(current), snapshot.map(stored)).unwrap();
+        let record: Record = serde_json::from_slice(&json).unwrap();
+        assert_eq!(record.settings.kubernetes_version, expected);
+        assert!(record.rollout.is_empty());
+    }
+}

@@ -1,0 +1,109 @@
+//! What the control plane of a master is started with, and the task that notices when its features are out of date.
+
+use anyhow::Result;
+use control_plane::{ControlPlaneConfig, Leadership, LivingMasters};
+use features::Features;
+use masters::kubernetes_version::Follower;
+use masters::{fence_of_term, settings};
+use tokio::sync::watch;
+
+use super::{Identified, address};
+use crate::cli::security::Security;
+use crate::cli::{Component, ServerArgs};
+
+/// Gives this process the cluster's features, and returns the security settings under them. Before the store was read, they were loaded
+/// under the features that this machine last knew.
+pub(super) fn adopt_features(
+    args: &ServerArgs,
+    identified: &Identified,
+    features: Features,
+) -> Result<Security> {
+    tracing::info!("the cluster has Kubernetes {features}");
+    args.kubernetes.warn_about_gates(features.version());
+    if features == features::current() {
+        return Ok(identified.security.clone());
+    }
+    features::set(features);
+    Security::load(args)
+}
+
+/// Builds the task that restarts this master when the cluster's features change. Call it after [`adopt_features`].
+pub(super) fn follower(
+    store: &raft_store::Store,
+    identified: &Identified,
+    settings: &settings::Current,
+    living: &LivingMasters,
+) -> Follower {
+    let check = identified.health.check("kubernetes-version", "");
+    Follower {
+        store: store.clone(),
+        name: identified.node_name.clone(),
+        running: features::current(),
+        current: settings.clone(),
+        living: living.clone(),
+        check,
+    }
+}
+
+/// Converts Raft leadership to the control plane's form: the fence of the term, while this member leads.
+pub(super) fn leadership(store: &raft_store::Store) -> Leadership {
+    let mut source = store.leadership();
+    let fence = |now: &raft_store::Leadership| now.is_leader.then(|| fence_of_term(now.term));
+    let (sender, leadership) = watch::channel(fence(&source.borrow_and_update()));
+    tokio::spawn(async move {
+        while source.changed().await.is_ok() {
+            let now = fence(&source.borrow_and_update());
+            sender.send_if_modified(|known| {
+                let differs = *known != now;
+                known.clone_from(&now);
+                differs
+            });
+        }
+    });
+    leadership
+}
+
+pub(super) fn control_plane_config(
+    args: &ServerArgs,
+    identified: &Identified,
+    security: &Security,
+    settings: &settings::Current,
+    store_cluster_id: u64,
+) -> ControlPlaneConfig {
+    ControlPlaneConfig {
+        directory: args.data_dir.join("server"),
+        listen: address::listen(args, identified.advertise_address),
+        test: None,
+        component_ports: args.metrics.ports(),
+        own_ports: vec![
+            args.store_peer_port,
+            args.store_client_port,
+            args.agent.proxy_healthz_port,
+            args.agent.cadvisor_port,
+            args.agent.kubelet.read_only_port,
+        ],
+        advertise_address: identified.advertise_address,
+        node_name: identified.node_name.clone(),
+        settings: settings.clone(),
+        tls_sans: args.tls_san.clone(),
+        audit: security.audit.clone(),
+        security: security.options.clone(),
+        write_kubeconfig: args.kubeconfig.file(),
+        terminated_pod_gc_threshold: args.terminated_pod_gc_threshold,
+        controllers: if args.allocate_node_cidrs {
+            args.controllers.clone()
+        } else {
+            args.controllers.clone().without_node_ipam()
+        },
+        scheduler: args.scheduler_config.clone().unwrap_or_default(),
+        local_storage: !args.disable.contains(&Component::LocalStorage),
+        autoscaling: args.autoscaling.options(),
+        inflight: args.inflight.limits(),
+        node_lifecycle: args.node_loss.node_lifecycle(),
+        default_tolerations: args.node_loss.default_tolerations(),
+        version: features::current().version().git_version(),
+        store_cluster_id,
+        isolation: masters::copy::isolation(args.data_dir.join("server")),
+        health: identified.health.clone(),
+    }
+}

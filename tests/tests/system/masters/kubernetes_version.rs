@@ -1,0 +1,156 @@
+//! The version of Kubernetes is a setting of the cluster, which one command raises and lowers. Needs root.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+use tests::{
+    Kubectl, Machine, Network, WEB, contains, eventually, ready_nodes, released_at, token, xebec,
+};
+
+/// The timeout for one step on a busy machine.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+/// The commit of the last release that has no choice of the version.
+const V0_4: &str = "6a710e88";
+const CONTAINER: &str = "get pods -o jsonpath={.items[*].status.containerStatuses[0].containerID}";
+const KUBELET: &str = "get nodes -o jsonpath={.items[*].status.nodeInfo.kubeletVersion}";
+
+/// Starts a master without a node, and waits until its API responds.
+fn master(network: &Network, number: u8, flags: &[String]) -> Result<(Machine, Kubectl)> {
+    let (host, name) = (network.host(10 + number)?, format!("master-{number}"));
+    let own = [
+        "--disable-agent".to_owned(),
+        format!("--advertise-address={}", host.address),
+    ];
+    let mut machine = Machine::start(host, "server", &name, &[&own, flags].concat())?;
+    let kubectl = machine.kubectl()?;
+    ready_nodes(&kubectl, 0)?;
+    Ok((machine, kubectl))
+}
+
+/// Returns the flags with which a machine joins. `flag` is the one that names a master.
+fn joining(first: &Machine, role: &str, flag: &str) -> Result<Vec<String>> {
+    let secret = token(&first.kubeconfig(), &["create", "--role", role])?;
+    Ok(vec![
+        format!("{flag}=https://{}:6443", first.host.address),
+        format!("--token={}", secret.trim()),
+    ])
+}
+
+/// Waits until these masters serve the minor version `minor`, and the node reports it.
+fn has_version(masters: &[&Kubectl], minor: &str) -> Result<()> {
+    eventually("all have the version", WAIT_TIMEOUT, || {
+        for kubectl in masters {
+            let version: Value = serde_json::from_str(&kubectl.run("get --raw /version")?)?;
+            ensure!(version["emulationMinor"] == minor, "{version}");
+            let kinds = kubectl.run("get --raw /apis/certificates.k8s.io/v1")?;
+            ensure!(kinds.contains("ClusterTrustBundle") == (minor == "37"));
+        }
+        contains(&masters[0].run(KUBELET)?, &format!("v1.{minor}."))
+    })
+}
+
+#[test]
+fn the_version_is_raised_and_lowered_while_containers_keep_running() -> Result<()> {
+    let network = Network::new()?;
+    let (first, kubectl) = master(&network, 1, &["--kubernetes-version=1.36".into()])?;
+    let join = joining(&first, "server", "--join")?;
+    let (_second, second_kubectl) = master(&network, 2, &join)?;
+    let (mut third, third_kubectl) = master(&network, 3, &join)?;
+    let all = [&kubectl, &second_kubectl, &third_kubectl];
+    let join = joining(&first, "agent", "--server")?;
+    let _node = Machine::start(network.host(20)?, "agent", "node-1", &join)?;
+    ready_nodes(&kubectl, 1)?;
+    kubectl.run_with("apply -f -", WEB)?;
+    kubectl.run("rollout status daemonset/web --timeout=90s")?;
+    let before = kubectl.run(CONTAINER)?;
+    let kubeconfig = first.kubeconfig();
+    let command = |words: &[&str]| {
+        xebec(
+            &kubeconfig,
+            &[&["cluster", "kubernetes-version"], words].concat(),
+        )
+    };
+    eventually("the cluster can lose a master", WAIT_TIMEOUT, || {
+        let status = xebec(&kubeconfig, &["status"])?;
+        contains(&status, "one master may fail")?;
+        contains(&status, "`xebec cluster kubernetes-version 1.37` raises it")
+    })?;
+    has_version(&all, "36")?;
+
+    contains(&command(&["1.37"])?, "Kubernetes: 1.37")?;
+    has_version(&all, "37")?;
+
+    let ca = kubectl.run(r"get configmap kube-root-ca.crt -o jsonpath={.data.ca\.crt}")?;
+    let bundle = json!({"apiVersion": "certificates.k8s.io/v1", "kind": "ClusterTrustBundle",
+        "metadata": {"name": "company"}, "spec": {"trustBundle": ca}});
+    let path = "/apis/certificates.k8s.io/v1/clustertrustbundles";
+    kubectl.run_with(&format!("create --raw {path} -f -"), &bundle.to_string())?;
+    let rejection = command(&["1.36"]).err().context("it was lowered")?;
+    contains(&format!("{rejection:#}"), "ClusterTrustBundle company")?;
+    has_version(&all, "37")?;
+    kubectl.run(&format!("delete --raw {path}/company"))?;
+
+    // A master that is down delays nothing but the end of the lowering.
+    third.kill()?;
+    eventually("a leader is elected", WAIT_TIMEOUT, || {
+        command(&["1.36", "--dry-run"])
+    })?;
+    contains(&command(&["1.36"])?, "the change ends when it starts")?;
+    has_version(&all[..2], "36")?;
+    third.spawn()?;
+    has_version(&all, "36")?;
+    eventually("the lowering has ended", WAIT_TIMEOUT, || {
+        contains(&command(&["-o", "json"])?, r#""suitsOlderMasters": true"#)
+    })?;
+    let after = kubectl.run(CONTAINER)?;
+    ensure!(!before.is_empty() && before == after, "{before} {after}");
+    Ok(())
+}
+
+#[test]
+fn version_0_4_neither_joins_nor_serves_a_cluster_of_a_later_kubernetes() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let Some(old) = released_at(V0_4, &directory)? else {
+        return Ok(());
+    };
+    let ends = |machine: &mut Machine| {
+        let mut process = machine.process.take().context("not running")?;
+        eventually("it ends", WAIT_TIMEOUT, || {
+            process.ended()?.context("it runs")
+        })?;
+        contains(&process.tail(), "needs Xebec 0.5")
+    };
+    let network = Network::new()?;
+    let (mut first, kubectl) = master(&network, 1, &[])?;
+    let kubeconfig = first.kubeconfig();
+    eventually("its start has ended", WAIT_TIMEOUT, || {
+        let listing = xebec(
+            &kubeconfig,
+            &["cluster", "kubernetes-version", "-o", "json"],
+        )?;
+        contains(&listing, r#""up": true"#)
+    })?;
+    let mut flags = joining(&first, "server", "--join")?;
+    flags.push("--disable-agent".into());
+    let host = network.host(12)?;
+    ends(&mut Machine::start_program(
+        old.clone(),
+        host,
+        "server",
+        "old",
+        &flags,
+    )?)?;
+    first.upgrade(old.clone())?;
+    ends(&mut first)?;
+
+    first.program = tests::binary()?;
+    first.spawn()?;
+    eventually("the version is lowered", WAIT_TIMEOUT, || {
+        xebec(&kubeconfig, &["cluster", "kubernetes-version", "1.36"])
+    })?;
+    first.upgrade(old)?;
+    eventually("0.4 serves", WAIT_TIMEOUT, || {
+        contains(&kubectl.run("get --raw /version")?, "v1.36.0+xebec.0.4.")
+    })
+}
