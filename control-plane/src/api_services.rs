@@ -2,8 +2,9 @@
 //!
 //! Upstream: `staging/src/k8s.io/kube-aggregator/pkg/controllers/autoregister`.
 
-use api_client::Client;
+use api_client::{Client, DeleteOptions};
 use api_machinery::Status;
+use features::Gate;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::{
@@ -13,10 +14,12 @@ use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::{
 /// The label that marks an APIService as managed by the API server. It is created at startup and not synchronized afterwards.
 const AUTOMANAGED: (&str, &str) = ("kube-aggregator.kubernetes.io/automanaged", "onstart");
 
-/// The local APIServices: group, version, and upstream's group priority and version priority. As upstream, the group of APIServices itself
-/// is not included.
+/// A group, its version, and upstream's group priority and version priority.
+type Row = (&'static str, &'static str, i32, i32);
+
+/// The local APIServices. As upstream, the group of APIServices itself is not included.
 #[rustfmt::skip]
-const LOCAL: [(&str, &str, i32, i32); 21] = [
+const LOCAL: [Row; 21] = [
     ("", "v1", 18_000, 1),
     ("apps", "v1", 17_800, 15),
     ("events.k8s.io", "v1", 17_750, 15),
@@ -40,17 +43,48 @@ const LOCAL: [(&str, &str, i32, i32); 21] = [
     ("flowcontrol.apiserver.k8s.io", "v1", 16_100, 21),
 ];
 
-/// Creates the missing APIServices. A failed write is only logged, because only tools that list APIServices would notice.
+/// The local APIServices of the groups that are served only while a feature gate is on.
+const GATED: [(Gate, Row); 1] = [(
+    Gate::StorageVersionMigrator,
+    ("storagemigration.k8s.io", "v1", 15_800, 15),
+)];
+
+/// Creates the missing APIServices, and deletes those of gates that are off. A failed write is only logged, because only tools that
+/// list APIServices would notice.
 pub async fn ensure(client: Client) {
     let ensured = LOCAL.map(|row| ensure_one(&client, row));
-    for response in futures::future::join_all(ensured).await {
+    let mut responses = futures::future::join_all(ensured).await;
+    for (gate, row) in GATED {
+        responses.push(if features::enabled(gate) {
+            ensure_one(&client, row).await
+        } else {
+            remove(&client, &format!("{}.{}", row.1, row.0)).await
+        });
+    }
+    for response in responses {
         if let Err(status) = response {
             tracing::warn!(%status, "failed to write a local APIService");
         }
     }
 }
 
-async fn ensure_one(client: &Client, row: (&str, &str, i32, i32)) -> Result<(), Status> {
+/// Deletes an APIService if it is a local one.
+async fn remove(client: &Client, name: &str) -> Result<(), Status> {
+    let removed = async {
+        let spec = client.get::<APIService>(None, name).await?.spec;
+        if spec.is_some_and(|spec| spec.service.is_some()) {
+            return Ok(());
+        }
+        let options = DeleteOptions::default();
+        client.delete::<APIService>(None, name, &options).await
+    };
+    match removed.await {
+        Err(status) if status.is_not_found() => Ok(()),
+        response => response,
+    }
+}
+
+async fn ensure_one(client: &Client, row: Row) -> Result<(), Status> {
     let wanted = local(row, Timestamp::now());
     let name = wanted.metadata.name.clone().unwrap_or_default();
     let mut held = match client.get::<APIService>(None, &name).await {
@@ -74,10 +108,7 @@ async fn ensure_one(client: &Client, row: (&str, &str, i32, i32)) -> Result<(), 
     client.update_status(&held).await.map(drop)
 }
 
-fn local(
-    (group, version, group_priority, priority): (&str, &str, i32, i32),
-    now: Timestamp,
-) -> APIService {
+fn local((group, version, group_priority, priority): Row, now: Timestamp) -> APIService {
     APIService {
         metadata: ObjectMeta {
             name: Some(format!("{version}.{group}")),
