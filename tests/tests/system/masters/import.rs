@@ -81,11 +81,31 @@ fn import_moves_objects_and_credentials() -> Result<()> {
     let secret = shell(old, &curl)?.ok()?;
     contains(&secret, "b3BlbiBzZXNhbWUh")?;
     contains(&secret, "\"old\"")?;
+    contains(&cluster.kubectl()?.run("get --raw /version")?, "v1.36.")?;
     let taken = cluster.kubectl()?.fail(
         "create service clusterip b --tcp 80 --clusterip 10.43.0.80",
         "",
     )?;
     contains(&taken, "already allocated")
+}
+
+#[test]
+fn an_imported_cluster_keeps_its_version_of_kubernetes() -> Result<()> {
+    let (etcd, etcdctl) = old_cluster()?;
+    let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "a"}, "status": {"nodeInfo": {"kubeletVersion": "v1.37.2+k3s1"}}});
+    etcdctl
+        .run("put /registry/minions/a", &node.to_string())?
+        .ok()?;
+    let mut cluster = Cluster::control_plane()?;
+    cluster.stop()?;
+    let (data, port) = (cluster.data_dir().display().to_string(), etcd.port());
+    let script = format!(
+        "rm -r {data}/server; $XEBEC import --endpoints 127.0.0.1:{port} --pki-dir tls --data-dir {data}"
+    );
+    shell(etcd.directory(), &script)?.ok()?;
+    cluster.spawn()?;
+    cluster.wait_ready()?;
+    contains(&cluster.kubectl()?.run("get --raw /version")?, "v1.37.")
 }
 
 #[test]
