@@ -6,17 +6,18 @@ source, so that neither the crate's slow build nor `schemars` is part of ours. T
 data/README.md.
 
 The format is one line per definition, `T name "text"`, followed by one line per property, `F name "text"`; the texts are
-JSON strings. control-plane/machinery/src/openapi/descriptions.rs reads it.
+JSON strings. It holds all versions of lib/features, as kubernetes_sources.py describes.
+control-plane/machinery/src/openapi/descriptions.rs reads it.
 """
 
 import argparse
 import glob
-import gzip
 import json
 import os
 import re
 
-OWN = "control-plane/machinery/data/metrics.k8s.io.json"
+from kubernetes_sources import DATA, Rows, keyed, merged, metrics_documents, supported_minors, write_text
+
 STRING = r'"((?:[^"\\]|\\.)*)"'
 
 
@@ -43,28 +44,28 @@ def read(path):
     return name.group(1), unescape(own.group(1)) if own else "", fields
 
 
-def own():
-    for name, schema in json.load(open(OWN))["components"]["schemas"].items():
-        yield name, schema["description"], {field: of["description"] for field, of in schema["properties"].items()}
+def own(minor: int):
+    for document in metrics_documents(minor):
+        for name, schema in json.loads(document)["components"]["schemas"].items():
+            yield name, schema["description"], {field: of["description"] for field, of in schema["properties"].items()}
+
+
+def rows_of(crate: str, minor: int) -> Rows:
+    paths = glob.glob(os.path.join(crate, "src", f"v1_{minor}", "**/*.rs"), recursive=True)
+    if not paths:
+        raise SystemExit(f"{crate} has no types of Kubernetes 1.{minor}")
+    lines = []
+    for name, about, fields in [*filter(None, map(read, paths)), *own(minor)]:
+        lines.append(f"T {name} {json.dumps(about, ensure_ascii=False)}")
+        lines += [f"F {field} {json.dumps(text, ensure_ascii=False)}" for field, text in fields.items()]
+    return keyed(lines)
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--crate", required=True, help="source folder of k8s-openapi")
-    parser.add_argument("--version", default="v1_36")
-    parser.add_argument("--output", default="control-plane/machinery/data/descriptions.txt.gz")
-    arguments = parser.parse_args()
-    lines = []
-    found = filter(None, map(read, glob.glob(os.path.join(arguments.crate, "src", arguments.version, "**/*.rs"),
-                                             recursive=True)))
-    for name, about, fields in sorted([*found, *own()]):
-        lines.append("T %s %s" % (name, json.dumps(about, ensure_ascii=False)))
-        lines += ["F %s %s" % (field, json.dumps(fields[field], ensure_ascii=False)) for field in sorted(fields)]
-    with open(arguments.output, "wb") as output:
-        # No file name and no time in the header: the same input gives the same bytes.
-        with gzip.GzipFile(filename="", mode="wb", fileobj=output, mtime=0, compresslevel=9) as stream:
-            stream.write(("\n".join(lines) + "\n").encode())
-    print(arguments.output, len(lines), "lines")
+    crate = parser.parse_args().crate
+    write_text(DATA + "descriptions.txt.gz", merged({minor: rows_of(crate, minor) for minor in supported_minors()}))
 
 
 main()

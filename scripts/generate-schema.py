@@ -1,25 +1,38 @@
 #!/usr/bin/env python3
-"""Generates control-plane/machinery/data/schema.txt.gz, the schema table of every built-in type.
+"""Adds a version of Kubernetes to the schema table and the table of enums in control-plane/machinery/data, and prints what it changes.
 
-Input, facts only (names, types, defaults, list types, merge keys; no sentences):
-  --openapi DIR   the OpenAPI v3 documents of a Kubernetes API server (one JSON file per group-version)
-  OWN             the types of metrics.k8s.io, which no API server of upstream serves by itself
-  --go GITDIR     a git directory with the Kubernetes Go API types under --go-prefix (staging/src/k8s.io/...):
-                  pointer or value, omitempty, inlined structs, named types, protobuf field numbers
-
-The format is one line per definition ("T") followed by one line per property ("F"); it is described and
-parsed in control-plane/machinery/src/schema/table.rs.
+Only facts are taken, and no sentences:
+  --definitions   the release's types as JSON Schema, OpenAPI v2 or v3: names, types, required fields, list types and merge keys
+  --go            the Go API types: pointers, omitempty, inlined structs, defaults, enums, feature gates and protobuf numbers
+A field that only one of them has is an error. Without them, the changes of a version that the table already has are printed.
+The tables keep the versions of lib/features. control-plane/machinery/src/schema/table.rs describes the format.
 """
 
 import argparse
-import glob
-import gzip
 import json
 import re
-import subprocess
+import sys
+from dataclasses import dataclass
+from typing import Any
 
-OWN = "control-plane/machinery/data/metrics.k8s.io.json"
-REF = "#/components/schemas/"
+from kubernetes_sources import (
+    DATA,
+    GoField,
+    GoSources,
+    Rows,
+    keyed,
+    lines_of,
+    locate,
+    merged,
+    metrics_documents,
+    read_text,
+    supported_minors,
+    write_text,
+)
+
+Json = dict[str, Any]
+
+SCHEMA, ENUMS = DATA + "schema.txt.gz", DATA + "enums.txt"
 SCALARS = {
     "io.k8s.apimachinery.pkg.api.resource.Quantity": "q",
     "io.k8s.apimachinery.pkg.util.intstr.IntOrString": "x",
@@ -28,259 +41,260 @@ SCALARS = {
 }
 GO_SCALARS = {"s": "string", "t": "bool", "i": "int32", "l": "int64", "d": "float64", "b": "[]uint8",
               "q": "resource.Quantity", "x": "intstr.IntOrString", "T": "v1.Time", "M": "v1.MicroTime"}
+# The types that hold any JSON value.
+OPAQUE = ("FieldsV1", "RawExtension", "JSON", "JSONSchemaPropsOrArray", "JSONSchemaPropsOrBool", "JSONSchemaPropsOrStringArray")
+# The gates of fields whose `+featureGate` marker is missing or wrong. None means that upstream does not simply drop the field.
+GATES = {
+    ("authentication.v1.TokenRequestSpec", "attestations"): "APIServerWebhookAuthenticationToken",
+    ("core.v1.ContainerStatus", "stopSignal"): None,
+    ("core.v1.Lifecycle", "stopSignal"): "ContainerStopSignals",
+    ("core.v1.TypedObjectReference", "namespace"): None,
+    ("core.v1.VolumeMountStatus", "volumeStatus"): "ImageVolumeWithDigest",
+    ("core.v1.VolumeProjection", "podCertificate"): "PodCertificateRequest",
+    ("storage.v1.CSIDriverSpec", "storageCapacity"): None,
+}
 
 
-def load_definitions(folder):
-    """Merges the schemas of all documents; definitions shared by documents differ only in their kinds."""
-    definitions = {}
-    for path in sorted(glob.glob(folder + "/*.json")) + [OWN]:
-        document = json.load(open(path))
-        for name, schema in document.get("components", {}).get("schemas", {}).items():
-            known = definitions.setdefault(name, schema)
-            kinds = known.get("x-kubernetes-group-version-kind")
+@dataclass
+class Facts:
+    """What Go's source says about a field."""
+    source: GoField
+    options: list[str]
+    go_type: str
+    number: str | None
+    embeds: list[tuple[str, str]]
+    package: str
+
+    def marker(self, name: str) -> str | None:
+        return next((marker.split("=", 1)[1] for marker in self.source.markers if marker.startswith(name + "=")), None)
+
+
+def load_definitions(paths: list[str], minor: int) -> dict[str, Json]:
+    """Merges the types of all documents. A type that documents share differs only in its kinds."""
+    texts = [read_text(path) for path in sorted(paths)] + metrics_documents(minor)
+    definitions: dict[str, Json] = {}
+    for document in map(json.loads, texts):
+        types = document.get("$defs") or document.get("definitions") or document.get("components", {}).get("schemas", {})
+        for name, schema in types.items():
+            kinds = definitions.setdefault(name, schema).get("x-kubernetes-group-version-kind", [])
             for kind in schema.get("x-kubernetes-group-version-kind", []):
                 if kind not in kinds:
                     kinds.append(kind)
     return definitions
 
 
-def reference(schema):
-    if "$ref" in schema:
-        return schema["$ref"][len(REF):]
-    if len(schema.get("allOf", [])) == 1:
-        return schema["allOf"][0]["$ref"][len(REF):]
-    return None
+def json_type(schema: Json) -> str:
+    kind = schema.get("type", "")
+    return str(kind[0] if isinstance(kind, list) else kind)
 
 
-class Types:
-    """Turns OpenAPI schemas into the table's type codes."""
-
-    def __init__(self, definitions):
-        self.definitions = definitions
-        self.index = {name: i for i, name in enumerate(sorted(definitions))}
-
-    def code(self, schema):
-        target = reference(schema)
-        if target:
-            return SCALARS.get(target) or "@%d" % self.index[target]
-        kind, form = schema.get("type"), schema.get("format")
-        if kind == "string":
-            return {"byte": "b", "date-time": "T"}.get(form, "s")
-        if kind == "boolean":
-            return "t"
-        if kind == "integer":
-            return {"int32": "i", "int64": "l"}[form]
-        if kind == "number":
-            return "d"
-        if kind == "array":
-            return "[" + self.code(schema["items"])
-        if kind == "object" and "additionalProperties" in schema:
-            return "{" + self.code(schema["additionalProperties"])
-        return "*"
+def type_code(schema: Json) -> str:
+    if target := schema.get("$ref") or schema.get("allOf", [{}])[0].get("$ref"):
+        name = target.rsplit("/", 1)[1]
+        return SCALARS.get(name, "@" + name)
+    kind, form = json_type(schema), schema.get("format", "")
+    if kind == "array":
+        return "[" + type_code(schema["items"])
+    if kind == "object" and "additionalProperties" in schema:
+        return "{" + type_code(schema["additionalProperties"])
+    if kind == "string":
+        return {"byte": "b", "date-time": "T"}.get(form, "s")
+    if kind == "integer":
+        return {"int32": "i", "int64": "l"}[form]
+    return {"boolean": "t", "number": "d"}.get(kind, "*")
 
 
-class GoTypes:
-    """Reads struct fields of the Go API packages from a git directory."""
-
-    def __init__(self, git, prefix):
-        self.git, self.prefix, self.packages = git, prefix, {}
-
-    def show(self, *arguments):
-        return subprocess.run(["git", "-C", self.git, *arguments], capture_output=True, text=True).stdout
-
-    def package(self, path):
-        if path not in self.packages:
-            folder = self.prefix + "/" + path + "/"
-            structs, named = {}, {}
-            for name in self.show("ls-tree", "--name-only", "HEAD", folder).split():
-                if name.endswith(".go") and "_test" not in name and "zz_" not in name and "generated" not in name:
-                    self.parse(self.show("show", "HEAD:" + name), path, structs, named)
-            self.packages[path] = (structs, named)
-        return self.packages[path]
-
-    def parse(self, text, path, structs, named):
-        imports = {}
-        block = re.search(r"^import \((.*?)^\)", text, re.S | re.M)
-        lines = (block.group(1) if block else "").splitlines()
-        for line in lines + re.findall(r"^import (.*\".*\")", text, re.M):
-            found = re.match(r'\s*(?:(\w+)\s+)?"([^"]+)"', line)
-            if found:
-                imports[found.group(1) or found.group(2).split("/")[-1]] = found.group(2)
-        for name, body in re.findall(r"^type (\w+) struct \{\n(.*?)^\}", text, re.S | re.M):
-            fields = []
-            for line in body.splitlines():
-                found = re.match(r"\s*(?:(\w+)\s+)?([\w.*\[\]]+)\s+`(.*)`", line)
-                if found:
-                    fields.append((found.group(1), found.group(2), found.group(3), imports))
-            structs[name] = fields
-        for name, target in re.findall(r"^type (\w+) =? ?([\w\[\].]+)$", text, re.M):
-            named[name] = (target, imports)
-
-    @staticmethod
-    def path_of(definition):
-        """io.k8s.api.apps.v1.Deployment -> (api/apps/v1, Deployment)"""
-        parts = definition.split(".")
-        assert parts[:2] == ["io", "k8s"], definition
-        return "/".join(parts[2:-1]), parts[-1]
-
-    def spelled(self, go_type, path, imports):
-        """The type as Go's reflect package prints it: with the last element of its package's path."""
-        package = path.split("/")[-1]
-        if go_type.startswith("*"):
-            return "*" + self.spelled(go_type[1:], path, imports)
-        if go_type.startswith("[]"):
-            return "[]" + self.spelled(go_type[2:], path, imports)
-        found = re.match(r"map\[([\w.]+)\](.*)", go_type)
-        if found:
-            return "map[%s]%s" % (self.spelled(found.group(1), path, imports), self.spelled(found.group(2), path, imports))
-        if "." in go_type:
-            alias, name = go_type.split(".")
-            return imports[alias].split("/")[-1] + "." + name
-        if go_type[0].islower():
-            return {"byte": "uint8"}.get(go_type, go_type)
-        return package + "." + go_type
-
-    def locate(self, go_type, path, imports):
-        if "." in go_type:
-            alias, name = go_type.split(".")
-            return imports[alias].removeprefix("k8s.io/"), name
-        return path, go_type
-
-    def fields(self, definition):
-        """JSON name -> facts of every field of the struct, inlined structs flattened."""
-        path, name = self.path_of(definition)
-        return self.struct_fields(path, name, [])
-
-    def struct_fields(self, path, name, embeds):
-        found = {}
-        structs, named = self.package(path)
-        if name not in structs and name in named:
-            target, imports = named[name]
-            return self.struct_fields(*self.locate(target, path, imports), embeds)
-        for field, go_type, tags, imports in structs.get(name, []):
-            tag = re.search(r'json:"([^"]*)"', tags)
-            number = re.search(r'protobuf:"\w+,(\d+),', tags)
-            if not tag or tag.group(1) == "-":
-                continue
-            json_name, *options = tag.group(1).split(",")
-            if not json_name:
-                where, target = self.locate(go_type.lstrip("*"), path, imports)
-                inner = embeds + [(target, number.group(1) if number else "0")]
-                for key, value in self.struct_fields(where, target, inner).items():
-                    found.setdefault(key, value)
-                continue
-            found[json_name] = {
-                "pointer": go_type.startswith("*"),
-                "omitempty": "omitempty" in options,
-                "omitzero": "omitzero" in options,
-                "go": self.spelled(go_type.lstrip("*"), path, imports),
-                "number": number.group(1) if number else None,
-                "embeds": embeds,
-            }
-        return found
+def path_of(definition: str) -> tuple[str, str]:
+    """io.k8s.api.apps.v1.Deployment -> (api/apps/v1, Deployment)"""
+    parts = definition.split(".")
+    return "/".join(parts[2:-1]), parts[-1]
 
 
-def derived_go(code, names):
-    """What Rust derives for a type code; a field only records its Go type where that differs."""
+def spelled(go_type: str, path: str, imports: dict[str, str]) -> str:
+    """Returns a type as Go's reflect package prints it: with the last element of its package's path."""
+    if found := re.match(r"(\*|\[\])(.*)", go_type):
+        return found[1] + spelled(found[2], path, imports)
+    if found := re.match(r"map\[([\w.]+)\](.*)", go_type):
+        return f"map[{spelled(found[1], path, imports)}]{spelled(found[2], path, imports)}"
+    if "." not in go_type and go_type[0].islower():
+        return {"byte": "uint8"}.get(go_type, go_type)
+    package, name = locate(go_type, path, imports)
+    return package.split("/")[-1] + "." + name
+
+
+def struct_fields(go: GoSources, path: str, name: str, embeds: list[tuple[str, str]]) -> dict[str, Facts]:
+    """Returns the fields of a struct by their JSON names, including those of inlined structs."""
+    package, found = go.package(path), {}
+    if name not in package.structs and name in package.named:
+        target, imports = package.named[name]
+        return struct_fields(go, *locate(target, path, imports), embeds)
+    for field in package.structs.get(name, []):
+        tag = re.search(r'json:"([^"]*)"', field.tags)
+        if not tag or tag[1] == "-":
+            continue
+        json_name, *options = tag[1].split(",")
+        go_type = field.go_type.lstrip("*")
+        tagged = re.search(r'protobuf:"\w+,(\d+),', field.tags)
+        number = tagged and package.numbers.get((name, (field.name or json_name or go_type.split(".")[-1]).lower()), tagged[1])
+        if json_name:
+            found[json_name] = Facts(field, options, spelled(go_type, path, field.imports), number, embeds, path)
+        else:
+            where, target = locate(go_type, path, field.imports)
+            found = struct_fields(go, where, target, embeds + [(target, number or "0")]) | found
+    return found
+
+
+def derived_go_type(code: str) -> str:
+    """Returns the Go type that follows from a type code. A field records its Go type only where that differs."""
     if code.startswith("@"):
-        path, name = GoTypes.path_of(names[int(code[1:])])
+        path, name = path_of(code[1:])
         return path.split("/")[-1] + "." + name
-    if code.startswith("["):
-        return "[]" + derived_go(code[1:], names)
-    if code.startswith("{"):
-        return "map[string]" + derived_go(code[1:], names)
+    if code[0] in "[{":
+        return {"[": "[]", "{": "map[string]"}[code[0]] + derived_go_type(code[1:])
     return GO_SCALARS.get(code, "*")
 
 
-ZERO = {"s": "", "t": False, "i": 0, "l": 0, "d": 0}
+def default_of(go: GoSources, facts: Facts) -> object:
+    """Returns the value of the field's `+default` marker, or None."""
+    stated = facts.marker("default")
+    if constant := re.fullmatch(r"ref\((\w+)\)", stated or ""):
+        return go.constant(facts.package, constant[1])
+    return json.loads(stated) if stated else None
 
 
-def field_line(name, schema, required, code, facts, names):
-    line = ["F", name, code]
-    flags = "r" if name in required else ""
-    if facts:
-        flags += "p" if facts["pointer"] else ""
-        flags += "o" if facts["omitempty"] else ""
-        flags += "z" if facts["omitzero"] else ""
-    if "default" in schema:
-        value = schema["default"]
-        if value == {} or ZERO.get(code, None) == value and type(ZERO.get(code)) is type(value):
-            flags += "d"
-        else:
-            line.append("D=" + json.dumps(value, separators=(",", ":")))
-    if flags:
-        line.insert(3, flags)
+def has_zero_default(code: str, facts: Facts) -> bool:
+    """Returns whether OpenAPI v3 publishes the zero value as the field's default, because Go cannot tell it from an unset field."""
+    if facts.source.go_type.startswith("*"):
+        return False
+    if code.startswith("@"):
+        return code.split(".")[-1] not in OPAQUE
+    return code in "stild" and "omitempty" not in facts.options and facts.go_type != "v1.Duration"
+
+
+def field_line(go: GoSources, definition: str, name: str, holder: Json, facts: Facts) -> str:
+    schema = holder["properties"][name]
+    code, default = type_code(schema), default_of(go, facts)
+    flags = {"r": name in holder.get("required", []), "p": facts.source.go_type.startswith("*"), "o": "omitempty" in facts.options,
+             "z": "omitzero" in facts.options, "d": not default and (default is not None or has_zero_default(code, facts))}
+    keys = schema.get("x-kubernetes-list-map-keys")
+    attributes = {
+        "D": default and json.dumps(default, separators=(",", ":")),
+        "L": schema.get("x-kubernetes-list-type", "") + (":" + ",".join(keys) if keys else ""),
+        "M": schema.get("x-kubernetes-map-type"),
+        "S": schema.get("x-kubernetes-patch-strategy"),
+        "K": schema.get("x-kubernetes-patch-merge-key"),
+        "N": facts.number,
+        "V": ",".join(f"{struct}:{number}" for struct, number in facts.embeds),
+        "G": re.sub(r"\]\*", "]", facts.go_type) != derived_go_type(code) and facts.go_type,
+        "F": GATES.get((definition.removeprefix("io.k8s.api."), name), (facts.marker("featureGate") or "").split(",")[0]),
+    }
+    words = ["F", name, code, "".join(flag for flag, holds in flags.items() if holds) or "-"]
+    return " ".join(words + [f"{key}={value}" for key, value in attributes.items() if value])
+
+
+def definition_line(name: str, schema: Json) -> str:
+    if name in SCALARS:
+        form = "scalar"
+    elif "properties" not in schema:
+        form = "any" if name.split(".")[-1] in OPAQUE else "empty"
     else:
-        line.insert(3, "-")
-    if "x-kubernetes-list-type" in schema:
-        keys = schema.get("x-kubernetes-list-map-keys")
-        line.append("L=" + schema["x-kubernetes-list-type"] + (":" + ",".join(keys) if keys else ""))
-    if "x-kubernetes-map-type" in schema:
-        line.append("M=" + schema["x-kubernetes-map-type"])
-    if "x-kubernetes-patch-strategy" in schema:
-        line.append("S=" + schema["x-kubernetes-patch-strategy"])
-    if "x-kubernetes-patch-merge-key" in schema:
-        line.append("K=" + schema["x-kubernetes-patch-merge-key"])
-    if facts:
-        if facts["number"]:
-            line.append("N=" + facts["number"])
-        if facts["embeds"]:
-            line.append("V=" + ",".join("%s:%s" % embed for embed in facts["embeds"]))
-        if re.sub(r"\]\*", "]", facts["go"]) != derived_go(code, names):
-            line.append("G=" + facts["go"])
-    return " ".join(line)
+        form = schema.get("x-kubernetes-map-type", "-")
+    words = ["T", name, form]
+    words += ["{group}/{version}/{kind}".format(**kind) for kind in schema.get("x-kubernetes-group-version-kind", [])]
+    if "x-kubernetes-unions" in schema:
+        words.append("U=" + json.dumps(schema["x-kubernetes-unions"], separators=(",", ":"), sort_keys=True))
+    return " ".join(words + ([] if "type" in schema else ["untyped"]))
 
 
-def generate(definitions, go):
-    types = Types(definitions)
-    names = sorted(definitions)
-    lines = []
-    for name in names:
-        schema = definitions[name]
-        form = "-"
-        if name in SCALARS:
-            form = "scalar"
-        elif "properties" not in schema:
-            # RawExtension, JSON and their like hold any value; a struct without fields holds nothing.
-            known = GoTypes.path_of(name)[1] in go.package(GoTypes.path_of(name)[0])[0]
-            opaque = known and name.split(".")[-1] in (
-                "FieldsV1", "Patch", "RawExtension", "JSON", "JSONSchemaPropsOrArray", "JSONSchemaPropsOrBool",
-                "JSONSchemaPropsOrStringArray")
-            form = "any" if opaque else "empty"
-        elif schema.get("x-kubernetes-map-type"):
-            form = schema["x-kubernetes-map-type"]
-        line = ["T", name, form]
-        for kind in schema.get("x-kubernetes-group-version-kind", []):
-            line.append("%s/%s/%s" % (kind["group"], kind["version"], kind["kind"]))
-        if "x-kubernetes-unions" in schema:
-            line.append("U=" + json.dumps(schema["x-kubernetes-unions"], separators=(",", ":"), sort_keys=True))
-        if "type" not in schema:
-            line.append("untyped")
-        lines.append(" ".join(line))
-        facts = go.fields(name)
-        required = schema.get("required", [])
-        assert all(r in schema["properties"] for r in required), name
-        for field in sorted(schema.get("properties", {})):
-            if field not in facts:
-                print("no Go field for", name, field)
-            lines.append(field_line(field, schema["properties"][field], required,
-                                    types.code(schema["properties"][field]), facts.get(field), names))
-    return "\n".join(lines) + "\n"
+def enum_values(go: GoSources, facts: Facts) -> list[str]:
+    """Returns the values of a field, or of its elements, whose type is marked as an enum."""
+    path, name = locate(re.sub(r"^.*[*\]]", "", facts.source.go_type), facts.package, facts.source.imports)
+    package = go.package(path)
+    while name not in package.enum_types:
+        target, imports = package.named.get(name, ("", {}))
+        if not target or "[" in target:
+            return []
+        path, name = locate(target, path, imports)
+        package = go.package(path)
+    return sorted({go.constant(path, constant) for constant, (kind, _, _) in package.constants.items() if kind == name})
 
 
-def main():
+def generate(definitions: dict[str, Json], go: GoSources) -> tuple[Rows, Rows]:
+    """Returns the rows of the schema table and of the table of enums."""
+    schema: Rows = {}
+    enums: Rows = {}
+    errors: list[str] = []
+    for name, definition in definitions.items():
+        schema[name,] = definition_line(name, definition)
+        if "properties" not in definition:
+            continue
+        path, short = path_of(name)
+        fields = struct_fields(go, path.replace("metrics/v1", "metrics/v1beta1") if path.endswith("metrics/v1") else path, short, [])
+        errors += [f"only Go has {name} {field}" for field in fields.keys() - definition["properties"].keys()]
+        for field in definition["properties"]:
+            if field not in fields:
+                errors.append(f"Go lacks {name} {field}")
+                continue
+            line = field_line(go, name, field, definition, fields[field])
+            schema[name, field] = re.sub(r"G=(\S*)v1beta1\.", r"G=\1v1.", line) if path.endswith("metrics/v1") else line
+            if values := enum_values(go, fields[field]):
+                enums[name, field] = f"{name} {field} {json.dumps(values, separators=(',', ':'))}"
+    # Alpha and beta versions are never served, and only `xebec import` reads some of them.
+    for error in sorted(errors):
+        print("warning:" if is_unstable(error) else "error:", error, file=sys.stderr)
+    if not all(map(is_unstable, errors)):
+        sys.exit("the Go types and the definitions are not of the same release")
+    return schema, enums
+
+
+def is_unstable(name: str) -> bool:
+    return bool(re.search(r"\.v\d+(alpha|beta)\d+\.", name))
+
+
+def read_schema(minor: int) -> Rows:
+    """Reads one version of the schema table, with names in place of the indices of definitions."""
+    text = read_text(SCHEMA)
+    names = sorted(set(re.findall(r"^(?:[<>]=\d+ )*T (\S+)", text, re.MULTILINE)))
+    return keyed(lines_of(re.sub(r"@(\d+)", lambda found: "@" + names[int(found[1])], text), minor))
+
+
+def write_schema(versions: dict[int, Rows]) -> None:
+    names = sorted({key[0] for rows in versions.values() for key in rows})
+    index = {name: at for at, name in enumerate(names)}
+    write_text(SCHEMA, re.sub(r"@(\S+)", lambda found: f"@{index[found[1]]}", merged(versions)))
+
+
+def print_changes(old: Rows, new: Rows) -> None:
+    """Prints the stable types and fields that differ, with the words of their lines that differ."""
+    for key in sorted(key for key in old.keys() | new.keys() if not is_unstable(key[0])):
+        before, after = (rows.get(key, "").replace("io.k8s.api.", "").split()[2:] for rows in (old, new))
+        name = " ".join(key).removeprefix("io.k8s.api.")
+        if not before:
+            print("added  ", name, *after)
+        elif not after:
+            print("removed", name)
+        elif before != after:
+            print("changed", name, *[f"-{word}" for word in before if word not in after], *[f"+{word}" for word in after if word not in before])
+
+
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--openapi", required=True)
-    parser.add_argument("--go", required=True)
-    parser.add_argument("--go-prefix", default="staging/src/k8s.io")
-    parser.add_argument("--output", default="control-plane/machinery/data/schema.txt.gz")
+    parser.add_argument("version", choices=[f"1.{minor}" for minor in supported_minors()])
+    parser.add_argument("--definitions", nargs="+", metavar="FILE")
+    parser.add_argument("--go", nargs="+", metavar="FOLDER",
+                        help="folders that hold api, apimachinery, apiextensions-apiserver, kube-aggregator and metrics")
     arguments = parser.parse_args()
-    text = generate(load_definitions(arguments.openapi), GoTypes(arguments.go, arguments.go_prefix))
-    with open(arguments.output, "wb") as output:
-        # No file name and no time in the header: the same input gives the same bytes.
-        with gzip.GzipFile(filename="", mode="wb", fileobj=output, mtime=0) as stream:
-            stream.write(text.encode())
-    print(arguments.output, text.count("\n"), "lines")
+    if bool(arguments.definitions) != bool(arguments.go):
+        parser.error("--definitions and --go need each other")
+    minor = int(arguments.version[2:])
+    schemas = {known: read_schema(known) for known in supported_minors()}
+    enums = {known: keyed(lines_of(read_text(ENUMS), known)) for known in supported_minors()}
+    if arguments.go:
+        schemas[minor], enums[minor] = generate(load_definitions(arguments.definitions, minor), GoSources(arguments.go))
+        write_schema(schemas)
+        write_text(ENUMS, merged(enums))
+    for tables in (schemas, enums) if minor - 1 in schemas else ():
+        print_changes(tables[minor - 1], tables[minor])
 
 
 main()

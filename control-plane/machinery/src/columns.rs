@@ -18,6 +18,7 @@ mod server;
 mod storage;
 mod workload;
 
+use features::KubernetesVersion;
 use serde_json::Value;
 
 use crate::table::Column;
@@ -130,6 +131,16 @@ static TABLE: &[(&str, &str, &ColumnSet)] = &[
         "CertificateSigningRequest",
         &access::SIGNING_REQUEST,
     ),
+    (
+        "certificates.k8s.io",
+        "ClusterTrustBundle",
+        &access::TRUST_BUNDLE,
+    ),
+    (
+        "certificates.k8s.io",
+        "PodCertificateRequest",
+        &access::POD_CERTIFICATE_REQUEST,
+    ),
     (CORE, "PersistentVolume", &storage::PERSISTENT_VOLUME),
     (
         CORE,
@@ -187,6 +198,12 @@ static TABLE: &[(&str, &str, &ColumnSet)] = &[
         "PriorityLevelConfiguration",
         &server::PRIORITY_LEVEL,
     ),
+    (
+        "storagemigration.k8s.io",
+        "StorageVersionMigration",
+        &server::MIGRATION,
+    ),
+    (RESOURCE, "DeviceTaintRule", &resource::DEVICE_TAINT_RULE),
     (RESOURCE, "DeviceClass", &resource::NAME_AND_AGE),
     (RESOURCE, "ResourceClaim", &resource::RESOURCE_CLAIM),
     (RESOURCE, "ResourceClaimTemplate", &resource::NAME_AND_AGE),
@@ -197,6 +214,11 @@ static TABLE: &[(&str, &str, &ColumnSet)] = &[
 
 /// The columns of a kind.
 pub(crate) fn find(group: &str, kind: &str) -> &'static ColumnSet {
+    if (group, kind) == ("apiextensions.k8s.io", "CustomResourceDefinition")
+        && crate::versions::since(KubernetesVersion::V1_37)
+    {
+        return &server::CUSTOM_RESOURCE_DEFINITION;
+    }
     TABLE
         .iter()
         .find(|(g, k, _)| *g == group && *k == kind)
@@ -211,7 +233,7 @@ mod tests {
 
     #[test]
     fn every_row_names_a_kind() {
-        let kinds = KindTable::builtin();
+        let kinds = KindTable::all();
         for (group, kind, _) in TABLE {
             assert!(
                 *kind == "Scale" || kinds.kind(group, kind).is_some(),

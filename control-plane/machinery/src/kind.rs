@@ -11,6 +11,10 @@ mod verbs;
 
 use std::borrow::Cow;
 
+use features::{Features, Gate};
+
+use crate::schema::Schema;
+
 pub use table::{KindConflict, KindTable, version_priority};
 pub use verbs::{Verb, Verbs};
 
@@ -52,6 +56,8 @@ pub struct Kind {
     pub field_selector_errors: FieldSelectorErrors,
     /// For a custom resource, a value that identifies the current state of its CRD. `None` for built-in kinds.
     pub definition: Option<Text>,
+    /// The feature gate without which the kind is not served.
+    pub gate: Option<Gate>,
 }
 
 /// A subresource such as `status`, `scale` or `log`.
@@ -92,6 +98,15 @@ impl Kind {
     /// Returns whether this kind is served in `version`.
     pub fn serves(&self, version: &str) -> bool {
         self.versions.iter().any(|v| v == version)
+    }
+
+    /// Returns whether a cluster with `features` serves this kind. A kind with a gate also needs a version whose schema has it.
+    pub fn is_served(&self, features: Features) -> bool {
+        self.gate.is_none_or(|gate| {
+            let schema = Schema::of(features.version());
+            let stored = schema.kind(&self.storage_group, &self.storage_version, &self.kind);
+            features.enabled(gate) && stored.is_some()
+        })
     }
 
     /// The subresource called `name`.

@@ -1,6 +1,6 @@
 //! The built-in rows of the table of kinds: one file per family of groups, one row per kind.
 //!
-//! Only what is stable in Kubernetes 1.36 is served; beta and alpha versions are off by default upstream too. `metrics.k8s.io`, which other
+//! Only what is stable in Kubernetes is served; beta and alpha versions are off by default upstream too. `metrics.k8s.io`, which other
 //! clusters get from metrics-server, is also included.
 //!
 //! Upstream: `pkg/registry`.
@@ -16,20 +16,22 @@ mod security;
 mod server;
 mod storage;
 
+use features::Features;
+
 use crate::kind::Kind;
 
-/// Returns all built-in kinds.
-pub(crate) fn all() -> Vec<Kind> {
+/// Returns all built-in kinds as they are under `features`, including those that are not served.
+pub(crate) fn all(features: Features) -> Vec<Kind> {
     [
         core::kinds(),
-        apps::kinds(),
+        apps::kinds(features),
         policy::kinds(),
         reviews::kinds(),
-        scheduling::kinds(),
+        scheduling::kinds(features),
         security::kinds(),
-        server::kinds(),
+        server::kinds(features),
         storage::kinds(),
-        metrics::kinds(),
+        metrics::kinds(features),
     ]
     .into_iter()
     .flatten()

@@ -1,8 +1,8 @@
 //! api-machinery: the building blocks of the Kubernetes API, as pure data and functions.
 //!
 //! It has kinds, discovery, errors, selectors, quantities, names, tables and schemas. Nothing here does I/O or reads a clock, and only
-//! [`new_uid`] draws a random number: every other changing input is passed in. It must not depend on the store, HTTP libraries or its
-//! callers.
+//! [`new_uid`] draws a random number: every other changing input is passed in, except the process's features, which select the
+//! version of the built-in tables. It must not depend on the store, HTTP libraries or its callers.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery`.
 
@@ -30,6 +30,7 @@ mod strategic_merge;
 mod table;
 mod time;
 mod uid;
+pub mod versions;
 
 pub use apply::{
     ApplyError, Conflict, FieldManager, FieldSet, Node, ObjectType, OtherVersion, PathElement,

@@ -191,6 +191,7 @@ fn hash(table: &KindTable, path: &str) -> String {
         }
     };
     feed(env!("CARGO_PKG_VERSION").as_bytes());
+    feed(&features::current().version().minor().to_le_bytes());
     feed(&Schema::fingerprint().to_le_bytes());
     feed(&descriptions::fingerprint().to_le_bytes());
     feed(enums::TABLE.as_bytes());

@@ -15,9 +15,10 @@ mod table;
 mod time;
 mod zero;
 
-use std::sync::OnceLock;
-
+use features::{Gate, KubernetesVersion};
 use serde_json::Value;
+
+use crate::versions::PerVersion;
 
 pub use decode::{
     DecodeError, Form, StrictError, decode, decode_reporting_empty, strict_decoding_message,
@@ -33,7 +34,7 @@ pub use zero::forget_empty_lists;
 /// The generated table (`scripts/generate-schema.py`), inflated on first use.
 static TABLE: &[u8] = include_bytes!("../data/schema.txt.gz");
 
-/// The identifier of a definition (a struct type) in the schema table.
+/// The identifier of a definition (a struct type) in the schema table. Identifiers are the same in all versions of Kubernetes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TypeId(pub(crate) u32);
 
@@ -136,6 +137,8 @@ pub struct Definition {
     pub(crate) always_encoded: Box<[u16]>,
     /// Whether this definition or any type nested in it declares a default.
     pub(crate) defaults_below: bool,
+    /// Whether the schema's version has this definition. The others only keep the identifiers of all versions equal.
+    exists: bool,
 }
 
 /// One field of a definition.
@@ -158,6 +161,8 @@ pub struct Field {
     pub inlined: Option<&'static str>,
     /// Go's spelling of the type, where it does not follow from `ty`.
     pub go_type: Option<&'static str>,
+    /// The feature gate without which the field is dropped.
+    pub gate: Option<Gate>,
 }
 
 pub(crate) const REQUIRED: u8 = 1;
@@ -225,9 +230,10 @@ impl Definition {
     }
 }
 
-/// The schema table, which describes all built-in types.
+/// The schema table, which describes all built-in types of one version of Kubernetes.
 #[derive(Debug)]
 pub struct Schema {
+    version: KubernetesVersion,
     definitions: Box<[Definition]>,
     lists: Box<[List]>,
     maps: Box<[Map]>,
@@ -236,10 +242,19 @@ pub struct Schema {
 }
 
 impl Schema {
-    /// Returns the table of all built-in types of Kubernetes v1.36. The first call parses it, which takes on the order of milliseconds.
+    /// Returns the table of this process's version of Kubernetes.
     pub fn global() -> &'static Schema {
-        static SCHEMA: OnceLock<Schema> = OnceLock::new();
-        SCHEMA.get_or_init(|| table::load(TABLE))
+        Self::of(features::current().version())
+    }
+
+    /// Returns the table of a version. The first call parses it, which takes on the order of milliseconds.
+    pub fn of(version: KubernetesVersion) -> &'static Schema {
+        static SCHEMAS: PerVersion<Schema> = PerVersion::new();
+        SCHEMAS.get(version, || table::load(TABLE, version))
+    }
+
+    pub fn version(&self) -> KubernetesVersion {
+        self.version
     }
 
     /// A number that changes with the table: the checksum and length in the packed data's trailer.
@@ -263,6 +278,7 @@ impl Schema {
         self.definitions
             .binary_search_by(|definition| definition.name.cmp(name))
             .ok()
+            .filter(|index| self.definitions[*index].exists)
             .map(|index| TypeId(index as u32))
     }
 
@@ -278,7 +294,7 @@ impl Schema {
         &self.maps[id.0 as usize]
     }
 
-    /// Every definition, sorted by name.
+    /// Every definition, sorted by name. Those of other versions have no fields and no kinds.
     pub fn definitions(&self) -> impl Iterator<Item = (TypeId, &Definition)> {
         self.definitions
             .iter()

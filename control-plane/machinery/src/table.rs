@@ -233,7 +233,7 @@ mod tests {
     #[test]
     fn every_row_has_a_cell_for_every_column() {
         let empty = json!({"metadata": {"name": "x", "creationTimestamp": "2026-01-01T00:00:00Z"}});
-        for kind in KindTable::builtin().iter() {
+        for kind in KindTable::all().iter() {
             let columns = columns_of(kind);
             let cells = (columns.cells)(&empty, Timestamp::UNIX_EPOCH);
             assert_eq!(cells.len(), columns.columns.len(), "{}", kind.kind);

@@ -1,4 +1,4 @@
-//! Table columns of role bindings and certificate signing requests. Roles themselves show name and creation time.
+//! Table columns of role bindings and the certificate kinds. Roles themselves show name and creation time.
 
 use serde_json::Value;
 
@@ -85,6 +85,48 @@ fn signing_status(request: &Value) -> String {
     status
 }
 
+pub(super) static TRUST_BUNDLE: ColumnSet = ColumnSet::new(
+    &[
+        NAME,
+        Column::text("SignerName", "The signer whose trust anchors these are."),
+    ],
+    |object, _| {
+        vec![
+            cells::name(object),
+            cells::text_or(object, &["spec", "signerName"], NONE),
+        ]
+    },
+);
+
+pub(super) static POD_CERTIFICATE_REQUEST: ColumnSet = ColumnSet::new(
+    &[
+        NAME,
+        Column::text("PodName", "The pod that gets the certificate."),
+        Column::text("ServiceAccountName", "The pod's service account."),
+        Column::text("NodeName", "The pod's node."),
+        Column::text("SignerName", "Who is asked to sign."),
+        Column::text("State", "Pending, Issued, Denied or Failed."),
+        Column::text(
+            "UnverifiedUserAnnotations",
+            "What the pod's author tells the signer.",
+        )
+        .wide(),
+    ],
+    |object, _| {
+        let mut states = ["Issued", "Denied", "Failed"].into_iter();
+        let state = states.find(|state| cells::condition(object, state).is_some());
+        vec![
+            cells::name(object),
+            cells::text(object, &["spec", "podName"]),
+            cells::text(object, &["spec", "serviceAccountName"]),
+            cells::text(object, &["spec", "nodeName"]),
+            cells::text(object, &["spec", "signerName"]),
+            state.unwrap_or("Pending").into(),
+            cells::labels(object.map(&["spec", "unverifiedUserAnnotations"])),
+        ]
+    },
+);
+
 #[cfg(test)]
 mod tests {
     use expect_test::expect;
@@ -106,6 +148,16 @@ mod tests {
             json!({"metadata": {}, "spec": {"signerName": "s", "username": "u", "expirationSeconds": 3600},
                 "status": {"certificate": "abc", "conditions": [{"type": "Approved", "status": "True"}]}}),
             expect!["x | 10m | s | u | 60m | Approved,Issued"],
+        );
+    }
+
+    #[test]
+    fn pod_certificate_request_shows_its_state() {
+        check(
+            &POD_CERTIFICATE_REQUEST,
+            json!({"metadata": {}, "spec": {"podName": "p", "serviceAccountName": "a", "nodeName": "n", "signerName": "s"},
+                "status": {"conditions": [{"type": "Denied", "status": "True"}]}}),
+            expect!["x | p | a | n | s | Denied | <none>"],
         );
     }
 }

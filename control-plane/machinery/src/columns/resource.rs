@@ -1,4 +1,4 @@
-//! Table columns of the dynamic resource allocation kinds: device classes, resource claims and resource slices.
+//! Table columns of the dynamic resource allocation kinds: device classes, taint rules, resource claims and resource slices.
 
 use serde_json::Value;
 
@@ -57,6 +57,31 @@ pub(super) static RESOURCE_SLICE: ColumnSet = ColumnSet::new(
             cells::text(object, &["spec", "nodeName"]),
             cells::text(object, &["spec", "driver"]),
             cells::text(object, &["spec", "pool", "name"]),
+            cells::age(object, now),
+        ]
+    },
+);
+
+pub(super) static DEVICE_TAINT_RULE: ColumnSet = ColumnSet::new(
+    &[
+        NAME,
+        Column::text("Key", "The taint's key."),
+        Column::text("Value", "The taint's value."),
+        Column::text(
+            "Effect",
+            "What the taint does to claims that do not tolerate it.",
+        ),
+        Column::text("TimeAdded", "Time since the taint got its effect."),
+        AGE,
+    ],
+    |object, now| {
+        let taint = |field: &str| object.text(&["spec", "taint", field]);
+        vec![
+            cells::name(object),
+            taint("key").into(),
+            taint("value").into(),
+            taint("effect").into(),
+            cells::since(taint("timeAdded"), now).into(),
             cells::age(object, now),
         ]
     },

@@ -1,4 +1,4 @@
-//! Table columns of the kinds that configure the API server: webhooks, admission policies, API services and flow control.
+//! Table columns of the kinds that configure the API server: webhooks, admission policies, API services, flow control, CRDs and migrations.
 
 use serde_json::Value;
 
@@ -194,6 +194,68 @@ pub(super) static PRIORITY_LEVEL: ColumnSet = ColumnSet::new(
     },
 );
 
+pub(super) static MIGRATION: ColumnSet = ColumnSet::new(
+    &[
+        Column::text("Name", "Name of the migration."),
+        Column::text("Resource", "The resource whose objects are written again."),
+        Column::text("Status", "Running, Succeeded or Failed."),
+    ],
+    |object, _| {
+        let resource =
+            match ["resource", "group"].map(|part| object.text(&["spec", "resource", part])) {
+                [resource, ""] => resource.to_owned(),
+                parts => parts.join("."),
+            };
+        let mut states = ["Failed", "Succeeded", "Running"].into_iter();
+        let state = states.find(|state| cells::condition_is_true(object, state));
+        vec![
+            cells::name(object),
+            resource.into(),
+            state.unwrap_or("Unknown").into(),
+        ]
+    },
+);
+
+pub(super) static CUSTOM_RESOURCE_DEFINITION: ColumnSet = ColumnSet::new(
+    &[
+        NAME,
+        Column::text("Scope", "Cluster or Namespaced."),
+        Column::text("Versions", "The versions that are served."),
+        Column::text("Created At", "When the object was created.").dated(),
+        Column::text("Group", "The API group of the custom resources.").wide(),
+        Column::text("Kind", "The kind of the custom resources.").wide(),
+        Column::text("ShortNames", "The short names of the resource.").wide(),
+        Column::boolean("Established", "Whether the resource is served.").wide(),
+    ],
+    |object, _| {
+        let served = object.list(&["spec", "versions"]).iter();
+        let served = served.filter(|version| version.flag(&["served"]));
+        let mut versions: Vec<String> = served
+            .map(|version| {
+                let mark = if version.flag(&["storage"]) {
+                    "(storage)"
+                } else {
+                    ""
+                };
+                format!("{}{mark}", version.text(&["name"]))
+            })
+            .collect();
+        versions.sort();
+        let short_names = object.list(&["spec", "names", "shortNames"]).iter();
+        let short_names: Vec<&str> = short_names.filter_map(Value::as_str).collect();
+        vec![
+            cells::name(object),
+            cells::text(object, &["spec", "scope"]),
+            versions.join(",").into(),
+            object.creation_timestamp().into(),
+            cells::text(object, &["spec", "group"]),
+            cells::text(object, &["spec", "names", "kind"]),
+            short_names.join(",").into(),
+            cells::condition_is_true(object, "Established").into(),
+        ]
+    },
+);
+
 #[cfg(test)]
 mod tests {
     use expect_test::expect;
@@ -219,6 +281,22 @@ mod tests {
             &PRIORITY_LEVEL,
             json!({"metadata": {}, "spec": {"type": "Limited", "limited": {"nominalConcurrencyShares": 5, "limitResponse": {"queuing": {"queues": 64}}}}}),
             expect!["x | Limited | 5 | 64 | <none> | <none> | 10m"],
+        );
+    }
+
+    #[test]
+    fn definitions_and_migrations_show_their_columns() {
+        check(
+            &CUSTOM_RESOURCE_DEFINITION,
+            json!({"metadata": {}, "spec": {"scope": "Cluster", "group": "a.io", "names": {"kind": "A", "shortNames": ["a", "b"]},
+                "versions": [{"name": "v2", "served": true}, {"name": "v1", "served": true, "storage": true}, {"name": "v0"}]}}),
+            expect!["x | Cluster | v1(storage),v2 | 2026-01-01T00:00:00Z | a.io | A | a,b | false"],
+        );
+        check(
+            &MIGRATION,
+            json!({"metadata": {}, "spec": {"resource": {"group": "apps", "resource": "deployments"}},
+                "status": {"conditions": [{"type": "Running", "status": "False"}, {"type": "Succeeded", "status": "True"}]}}),
+            expect!["x | deployments.apps | Succeeded"],
         );
     }
 }

@@ -5,6 +5,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use features::{Features, KubernetesVersion};
+
 use super::{Kind, Text};
 
 /// Groups in the order in which upstream's discovery lists them; others follow by name.
@@ -55,10 +57,25 @@ pub struct KindConflict {
 }
 
 impl KindTable {
-    /// The kinds of Kubernetes' stable groups and versions.
+    /// The built-in kinds that this process's features serve.
     pub fn builtin() -> KindTable {
+        Self::of(features::current())
+    }
+
+    /// The built-in kinds that a cluster with `features` serves.
+    pub fn of(features: Features) -> KindTable {
+        let kinds = crate::kinds::all(features).into_iter();
+        Self::from_rows(kinds.filter(|kind| kind.is_served(features)))
+    }
+
+    /// The built-in kinds of all supported versions, whatever their gates.
+    pub fn all() -> KindTable {
+        Self::from_rows(crate::kinds::all(Features::of(KubernetesVersion::NEWEST)))
+    }
+
+    fn from_rows(kinds: impl IntoIterator<Item = Kind>) -> KindTable {
         let mut table = KindTable::default();
-        for kind in crate::kinds::all() {
+        for kind in kinds {
             table.insert(kind).expect("built-in rows are unique");
         }
         table

@@ -1,9 +1,11 @@
 //! Workloads: `apps`, `batch`, `autoscaling`.
 
+use features::{Features, Gate};
+
 use super::row::namespaced;
 use crate::kind::{FieldSelectorErrors, Kind};
 
-pub(super) fn kinds() -> Vec<Kind> {
+pub(super) fn kinds(features: Features) -> Vec<Kind> {
     vec![
         namespaced("apps", "ControllerRevision", "controllerrevisions"),
         namespaced("apps", "DaemonSet", "daemonsets")
@@ -38,6 +40,10 @@ pub(super) fn kinds() -> Vec<Kind> {
         .short(&["hpa"])
         .in_all()
         .versions(&["v2", "v1"], "v2")
+        .when(
+            features.enabled(Gate::HPAGeneration),
+            Kind::keeps_generation,
+        )
         .status(),
         namespaced("batch", "CronJob", "cronjobs")
             .short(&["cj"])

@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use features::Gate;
+
 use crate::kind::{
     FieldSelectorErrors, Kind, STORAGE_ROOT, SelectableField, Subresource, Verb, Verbs,
 };
@@ -42,6 +44,7 @@ fn row(group: &'static str, kind: &'static str, plural: &'static str, namespaced
         selectable_fields: Vec::new(),
         field_selector_errors: FieldSelectorErrors::OnlyMetadata,
         definition: None,
+        gate: None,
     }
 }
 
@@ -59,6 +62,16 @@ impl Kind {
     /// Adds the kind to the category `all`, which `kubectl get all` lists.
     pub(super) fn in_all(self) -> Kind {
         self.category("all")
+    }
+
+    pub(super) fn behind(mut self, gate: Gate) -> Kind {
+        self.gate = Some(gate);
+        self
+    }
+
+    /// Applies `change` only if `holds`.
+    pub(super) fn when(self, holds: bool, change: impl FnOnce(Kind) -> Kind) -> Kind {
+        if holds { change(self) } else { self }
     }
 
     pub(super) fn keeps_generation(mut self) -> Kind {

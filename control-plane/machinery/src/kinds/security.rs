@@ -1,9 +1,12 @@
 //! The kinds of `rbac.authorization.k8s.io` and `certificates.k8s.io`.
 
+use features::Gate;
+
 use super::row::{cluster, namespaced};
 use crate::kind::{Kind, Verbs};
 
 const RBAC: &str = "rbac.authorization.k8s.io";
+const CERTIFICATES: &str = "certificates.k8s.io";
 
 pub(super) fn kinds() -> Vec<Kind> {
     vec![
@@ -12,13 +15,28 @@ pub(super) fn kinds() -> Vec<Kind> {
         namespaced(RBAC, "RoleBinding", "rolebindings"),
         namespaced(RBAC, "Role", "roles"),
         cluster(
-            "certificates.k8s.io",
+            CERTIFICATES,
             "CertificateSigningRequest",
             "certificatesigningrequests",
         )
         .short(&["csr"])
         .own_sub("approval", Verbs::GET_PATCH_UPDATE)
         .status()
+        .field("spec.signerName"),
+        cluster(CERTIFICATES, "ClusterTrustBundle", "clustertrustbundles")
+            .behind(Gate::ClusterTrustBundle)
+            .hashed_as("v1beta1")
+            .field("spec.signerName"),
+        namespaced(
+            CERTIFICATES,
+            "PodCertificateRequest",
+            "podcertificaterequests",
+        )
+        .behind(Gate::PodCertificateRequest)
+        .hashed_as("v1beta1")
+        .status()
+        .field("spec.nodeName")
+        .field("spec.podName")
         .field("spec.signerName"),
     ]
 }

@@ -1,5 +1,7 @@
-//! The kinds that configure the API server itself: `admissionregistration.k8s.io`, `apiextensions.k8s.io`, `apiregistration.k8s.io` and
-//! `flowcontrol.apiserver.k8s.io`.
+//! The kinds that configure the API server itself: `admissionregistration.k8s.io`, `apiextensions.k8s.io`, `apiregistration.k8s.io`,
+//! `flowcontrol.apiserver.k8s.io` and `storagemigration.k8s.io`.
+
+use features::{Features, Gate, KubernetesVersion};
 
 use super::row::cluster;
 use crate::kind::Kind;
@@ -10,14 +12,18 @@ const APIREGISTRATION: &str = "apiregistration.k8s.io";
 const FLOWCONTROL: &str = "flowcontrol.apiserver.k8s.io";
 const CATEGORY: &str = "api-extensions";
 
-pub(super) fn kinds() -> Vec<Kind> {
+pub(super) fn kinds(features: Features) -> Vec<Kind> {
+    // Upstream stores a kind in its beta version during the first release in which it is stable, so that a rollback can read it.
+    let is_first_release = features.version() == KubernetesVersion::V1_36;
+    let mutating = |kind, plural| {
+        admission(kind, plural).when(is_first_release, |kind| kind.hashed_as("v1beta1"))
+    };
     vec![
-        admission("MutatingAdmissionPolicy", "mutatingadmissionpolicies").hashed_as("v1beta1"),
-        admission(
+        mutating("MutatingAdmissionPolicy", "mutatingadmissionpolicies"),
+        mutating(
             "MutatingAdmissionPolicyBinding",
             "mutatingadmissionpolicybindings",
-        )
-        .hashed_as("v1beta1"),
+        ),
         admission(
             "MutatingWebhookConfiguration",
             "mutatingwebhookconfigurations",
@@ -55,6 +61,14 @@ pub(super) fn kinds() -> Vec<Kind> {
             "prioritylevelconfigurations",
         )
         .keeps_generation()
+        .status(),
+        cluster(
+            "storagemigration.k8s.io",
+            "StorageVersionMigration",
+            "storageversionmigrations",
+        )
+        .behind(Gate::StorageVersionMigrator)
+        .hashed_as("v1beta1")
         .status(),
     ]
 }

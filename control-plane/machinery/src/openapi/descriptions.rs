@@ -5,9 +5,11 @@
 use std::collections::HashMap;
 use std::io::Read;
 
+use crate::versions::lines_of;
+
 static PACKED: &[u8] = include_bytes!("../../data/descriptions.txt.gz");
 
-/// All descriptions, by definition and field.
+/// The descriptions of this process's version of Kubernetes, by definition and field.
 pub(super) struct Descriptions {
     text: String,
     /// The position of each definition's first line, by definition name.
@@ -20,6 +22,8 @@ impl Descriptions {
         flate2::read::GzDecoder::new(PACKED)
             .read_to_string(&mut text)
             .expect("the compiled-in descriptions inflate");
+        let lines = lines_of(&text, features::current().version());
+        let text: String = lines.flat_map(|line| [line, "\n"]).collect();
         let mut definitions = HashMap::new();
         let mut at = 0;
         for line in text.split_inclusive('\n') {

@@ -1,25 +1,32 @@
 //! The values that fields of built-in types take, as `kubectl explain` lists them (see `data/README.md`).
 
 use std::collections::HashMap;
-use std::sync::LazyLock;
 
 use serde_json::{Map, Value};
 
+use crate::versions::{PerVersion, lines_of};
+
 pub(super) static TABLE: &str = include_str!("../../data/enums.txt");
 
-/// The allowed values of enum fields as JSON, by definition and field.
-static VALUES: LazyLock<HashMap<(&str, &str), &str>> = LazyLock::new(|| {
-    let rows = TABLE.lines().filter_map(|line| {
-        let (definition, rest) = line.split_once(' ')?;
-        let (field, values) = rest.split_once(' ')?;
-        Some(((definition, field), values))
-    });
-    rows.collect()
-});
+type Values = HashMap<(&'static str, &'static str), &'static str>;
+
+/// Returns the allowed values of enum fields as JSON, by definition and field.
+fn values() -> &'static Values {
+    static VALUES: PerVersion<Values> = PerVersion::new();
+    let version = features::current().version();
+    VALUES.get(version, || {
+        let rows = lines_of(TABLE, version).filter_map(|line| {
+            let (definition, rest) = line.split_once(' ')?;
+            let (field, values) = rest.split_once(' ')?;
+            Some(((definition, field), values))
+        });
+        rows.collect()
+    })
+}
 
 /// Adds `enum` to the schema of a field, or to that of its items or entries.
 pub(super) fn add(definition: &'static str, field: &'static str, schema: &mut Map<String, Value>) {
-    let Some(values) = VALUES.get(&(definition, field)) else {
+    let Some(values) = values().get(&(definition, field)) else {
         return;
     };
     let values: Value = serde_json::from_str(values).expect("compiled-in enums are JSON");

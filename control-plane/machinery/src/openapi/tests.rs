@@ -165,8 +165,7 @@ fn openapi_fields_have_descriptions() {
     );
 }
 
-#[test]
-fn openapi_v2_has_no_dangling_references() {
+fn assert_v2_has_no_dangling_references() {
     let table = KindTable::builtin();
     let mut out = Vec::new();
     openapi_v2(&table, &OpenApiParts::default(), &mut out).expect("memory does not fail");
@@ -206,4 +205,23 @@ fn enum_fields_and_list_items_publish_their_values() {
     );
     let modes = &of("PersistentVolumeClaimSpec")["accessModes"];
     assert_eq!(modes["items"]["enum"][0], "ReadOnlyMany");
+}
+
+#[test]
+fn openapi_documents_follow_the_version() {
+    let mut hashes = BTreeSet::new();
+    for version in features::KubernetesVersion::SUPPORTED {
+        features::set(features::Features::of(version));
+        let is_new = version >= features::KubernetesVersion::V1_37;
+        let certificates = document("apis/certificates.k8s.io/v1");
+        let bundles = &certificates["paths"]["/apis/certificates.k8s.io/v1/clustertrustbundles"];
+        assert_eq!(bundles.is_object(), is_new, "{version}");
+        let apps = document("apis/apps/v1");
+        let probe = &apps["components"]["schemas"]["io.k8s.api.core.v1.HTTPGetAction"];
+        let protocol = &probe["properties"]["protocol"];
+        assert_eq!(protocol["description"].is_string(), is_new, "{version}");
+        assert_eq!(protocol["enum"].is_array(), is_new, "{version}");
+        assert!(hashes.insert(openapi_v3_hash(&KindTable::builtin(), "apis/apps/v1")));
+        assert_v2_has_no_dangling_references();
+    }
 }

@@ -30,9 +30,8 @@ pub fn openapi_v2(table: &KindTable, more: &OpenApiParts, out: &mut dyn Write) -
     let schema = Schema::global();
     let mut expected = BTreeSet::new();
     let mut index = 0;
-    out.write_all(
-        br#"{"swagger":"2.0","info":{"title":"Kubernetes","version":"v1.36.0"},"paths":{"#,
-    )?;
+    let info = json!({"title": "Kubernetes", "version": release(schema)});
+    write!(out, r#"{{"swagger":"2.0","info":{info},"paths":{{"#)?;
     for_each_path(table, &mut |path, item| {
         collect_references(schema, item, &mut expected);
         index += 1;
@@ -64,7 +63,7 @@ pub fn openapi_v2(table: &KindTable, more: &OpenApiParts, out: &mut dyn Write) -
 pub fn openapi_v2_protobuf(table: &KindTable, more: &OpenApiParts) -> Vec<u8> {
     let schema = Schema::global();
     let mut expected = BTreeSet::new();
-    let mut document = protobuf::Document::new("Kubernetes", "v1.36.0");
+    let mut document = protobuf::Document::new("Kubernetes", &release(schema));
     for_each_path(table, &mut |path, item| {
         collect_references(schema, item, &mut expected);
         document.path(path, item);
@@ -82,6 +81,10 @@ pub fn openapi_v2_protobuf(table: &KindTable, more: &OpenApiParts) -> Vec<u8> {
         document.definition(name, definition);
     }
     document.finish()
+}
+
+fn release(schema: &Schema) -> String {
+    format!("v{}.0", schema.version())
 }
 
 fn for_each_path(

@@ -16,12 +16,11 @@ use crate::schema::{Definition, DefinitionForm, Field, Schema, Type, TypeId, par
 static NOTHING: Json<'static> = Json::Object(Vec::new());
 
 /// Writes the message of type `id`. A value that is not an object is treated as an empty object.
-pub(super) fn message(id: TypeId, json: &Json<'_>, out: &mut Writer) {
-    let schema = Schema::global();
+pub(super) fn message(schema: &Schema, id: TypeId, json: &Json<'_>, out: &mut Writer) {
     let definition = schema.definition(id);
-    let layout = layout(id);
+    let layout = layout(schema, id);
     if definition.form == DefinitionForm::Any {
-        return any(definition, layout, json, out);
+        return any(schema, definition, layout, json, out);
     }
     let mut found = [None; FIELDS_LIMIT];
     if let Json::Object(members) = json {
@@ -34,10 +33,11 @@ pub(super) fn message(id: TypeId, json: &Json<'_>, out: &mut Writer) {
             }
         }
     }
-    slots(&layout.slots, definition, &found, out);
+    slots(schema, &layout.slots, definition, &found, out);
 }
 
 fn slots(
+    schema: &Schema,
     slots_of: &[Slot],
     definition: &Definition,
     found: &[Option<&Json<'_>>],
@@ -47,53 +47,59 @@ fn slots(
         match slot {
             Slot::Field(index) => {
                 let index = usize::from(*index);
-                field(&definition.fields[index], found[index], out);
+                field(schema, &definition.fields[index], found[index], out);
             }
             Slot::Inlined(number, below) => {
                 let end = out.len();
-                slots(below, definition, found, out);
+                slots(schema, below, definition, found, out);
                 out.close(*number, end);
             }
         }
     }
 }
 
-fn field(field: &Field, json: Option<&Json<'_>>, out: &mut Writer) {
+fn field(schema: &Schema, field: &Field, json: Option<&Json<'_>>, out: &mut Writer) {
     match (field.ty, json) {
         (Type::List(_), Some(Json::List(_))) if field.go_type == Some(VERBS) => {
-            wrapped_list(field.number, field.ty, json, out);
+            wrapped_list(schema, field.number, field.ty, json, out);
         }
         (Type::List(list), Some(Json::List(items))) => {
-            let item = Schema::global().list(list).item;
+            let item = schema.list(list).item;
             for json in items.iter().rev() {
-                value(field.number, item, json, out);
+                value(schema, field.number, item, json, out);
             }
         }
         (Type::Map(map), Some(Json::Object(members))) => {
-            entries(field.number, Schema::global().map(map).value, members, out);
+            entries(schema, field.number, schema.map(map).value, members, out);
         }
         (Type::List(_) | Type::Map(_), _) => {}
         (Type::String, json) if field.go_type == Some(DURATION) => {
             duration(field.number, json, out);
         }
         (ty, json) => {
-            let is_there = json.is_some_and(|json| value(field.number, ty, json, out));
+            let is_there = json.is_some_and(|json| value(schema, field.number, ty, json, out));
             if !is_there && !field.pointer() {
-                zero(field.number, ty, out);
+                zero(schema, field.number, ty, out);
             }
         }
     }
 }
 
-fn entries(number: u16, ty: Type, members: &[(Text<'_>, Json<'_>)], out: &mut Writer) {
+fn entries(
+    schema: &Schema,
+    number: u16,
+    ty: Type,
+    members: &[(Text<'_>, Json<'_>)],
+    out: &mut Writer,
+) {
     let mut sorted: Vec<&(Text<'_>, Json<'_>)> = members.iter().collect();
     sorted.sort_by(|(a, _), (b, _)| a.as_str().cmp(b.as_str()));
     for (key, json) in sorted.into_iter().rev() {
         let end = out.len();
         if let Type::List(_) = ty {
-            wrapped_list(2, ty, Some(json), out);
-        } else if !value(2, ty, json, out) {
-            zero(2, ty, out);
+            wrapped_list(schema, 2, ty, Some(json), out);
+        } else if !value(schema, 2, ty, json, out) {
+            zero(schema, 2, ty, out);
         }
         out.field(1, key.as_str().as_bytes());
         out.close(number, end);
@@ -101,19 +107,19 @@ fn entries(number: u16, ty: Type, members: &[(Text<'_>, Json<'_>)], out: &mut Wr
 }
 
 /// Writes a list wrapped in its own message, with the items as field number 1.
-fn wrapped_list(number: u16, ty: Type, json: Option<&Json<'_>>, out: &mut Writer) {
+fn wrapped_list(schema: &Schema, number: u16, ty: Type, json: Option<&Json<'_>>, out: &mut Writer) {
     let end = out.len();
     if let (Type::List(list), Some(Json::List(items))) = (ty, json) {
-        let item = Schema::global().list(list).item;
+        let item = schema.list(list).item;
         for json in items.iter().rev() {
-            value(1, item, json, out);
+            value(schema, 1, item, json, out);
         }
     }
     out.close(number, end);
 }
 
 /// Writes one value as a field. Writes nothing and returns `false` if the value does not fit its type.
-fn value(number: u16, ty: Type, json: &Json<'_>, out: &mut Writer) -> bool {
+fn value(schema: &Schema, number: u16, ty: Type, json: &Json<'_>, out: &mut Writer) -> bool {
     match (ty, json) {
         (Type::String, Json::Text(text)) => out.field(number, text.as_str().as_bytes()),
         (Type::Bytes, Json::Text(text)) => match STANDARD.decode(text.as_str()) {
@@ -140,12 +146,12 @@ fn value(number: u16, ty: Type, json: &Json<'_>, out: &mut Writer) -> bool {
             return time(number, ty, text.as_str(), out);
         }
         (Type::Struct(id), json) => {
-            let is_any = Schema::global().definition(id).form == DefinitionForm::Any;
+            let is_any = schema.definition(id).form == DefinitionForm::Any;
             if !is_any && !matches!(json, Json::Object(_)) {
                 return false;
             }
             let end = out.len();
-            message(id, json, out);
+            message(schema, id, json, out);
             out.close(number, end);
         }
         _ => return false,
@@ -154,7 +160,7 @@ fn value(number: u16, ty: Type, json: &Json<'_>, out: &mut Writer) -> bool {
 }
 
 /// Writes the zero value that Go writes for an unset field that is not a pointer.
-fn zero(number: u16, ty: Type, out: &mut Writer) {
+fn zero(schema: &Schema, number: u16, ty: Type, out: &mut Writer) {
     match ty {
         Type::String | Type::Time | Type::MicroTime => out.field(number, &[]),
         Type::Bool | Type::Int32 | Type::Int64 => out.number(number, 0),
@@ -163,8 +169,8 @@ fn zero(number: u16, ty: Type, out: &mut Writer) {
         Type::IntOrString => int_or_string(number, 0, 0, "", out),
         Type::Struct(id) => {
             let end = out.len();
-            let is_any = Schema::global().definition(id).form == DefinitionForm::Any;
-            message(id, if is_any { &Json::Null } else { &NOTHING }, out);
+            let is_any = schema.definition(id).form == DefinitionForm::Any;
+            message(schema, id, if is_any { &Json::Null } else { &NOTHING }, out);
             out.close(number, end);
         }
         // These can be nil.
@@ -216,7 +222,13 @@ fn time(number: u16, ty: Type, text: &str, out: &mut Writer) -> bool {
 }
 
 /// Writes a value of a free-form type, either as raw JSON bytes or as one of the two alternatives of a union.
-fn any(definition: &Definition, layout: &Layout, json: &Json<'_>, out: &mut Writer) {
+fn any(
+    schema: &Schema,
+    definition: &Definition,
+    layout: &Layout,
+    json: &Json<'_>,
+    out: &mut Writer,
+) {
     let props = || {
         Type::Struct(
             layout
@@ -226,20 +238,20 @@ fn any(definition: &Definition, layout: &Layout, json: &Json<'_>, out: &mut Writ
     };
     match (definition.short_name(), json) {
         ("JSONSchemaPropsOrBool", json) => {
-            let is_schema = matches!(json, Json::Object(_)) && value(2, props(), json, out);
+            let is_schema = matches!(json, Json::Object(_)) && value(schema, 2, props(), json, out);
             out.number(1, u64::from(is_schema || matches!(json, Json::Bool(true))));
         }
         ("JSONSchemaPropsOrArray" | "JSONSchemaPropsOrStringArray", Json::Object(_)) => {
-            value(1, props(), json, out);
+            value(schema, 1, props(), json, out);
         }
         ("JSONSchemaPropsOrArray", Json::List(items)) => {
             for item in items.iter().rev() {
-                value(2, props(), item, out);
+                value(schema, 2, props(), item, out);
             }
         }
         ("JSONSchemaPropsOrStringArray", Json::List(items)) => {
             for item in items.iter().rev() {
-                value(2, Type::String, item, out);
+                value(schema, 2, Type::String, item, out);
             }
         }
         ("JSONSchemaPropsOrArray" | "JSONSchemaPropsOrStringArray", _) | (_, Json::Null) => {}

@@ -43,11 +43,12 @@ impl ProtobufObject {
         } else {
             api_version
         };
-        match built_in(Schema::global(), version, kind) {
-            Some(id) => message(id, &object, &mut out),
+        let schema = Schema::global();
+        match built_in(schema, version, kind) {
+            Some(id) => message(schema, id, &object, &mut out),
             None => {
                 let metadata = object.get("metadata").unwrap_or(&Json::Null);
-                message(named(OBJECT_META), metadata, &mut out);
+                message(schema, named(OBJECT_META), metadata, &mut out);
                 out.close(1, TAIL.len());
             }
         }
@@ -129,7 +130,7 @@ pub fn protobuf_list_head(api_version: &str, kind: &str, meta: &ListMeta, items:
     let meta = serde_json::to_vec(meta).unwrap_or_default();
     let meta = Json::parse(&meta).unwrap_or(Json::Null);
     let mut out = Writer::with_capacity(256);
-    message(named(LIST_META), &meta, &mut out);
+    message(Schema::global(), named(LIST_META), &meta, &mut out);
     out.close(1, 0);
     let length = out.len() + items;
     close(&mut out, length, api_version, kind);

@@ -1,8 +1,7 @@
 //! The order of a type's fields in its protobuf message: by field number, including the embedded structs that JSON inlines.
 
-use std::sync::OnceLock;
-
 use crate::schema::{Definition, DefinitionForm, Schema, TypeId};
+use crate::versions::PerVersion;
 
 /// The maximum number of fields in one definition.
 pub(super) const FIELDS_LIMIT: usize = 64;
@@ -25,14 +24,13 @@ pub(super) struct Layout {
 }
 
 /// Returns the layout of the type `id`. The layouts of all built-in types are computed when the first object is encoded.
-pub(super) fn layout(id: TypeId) -> &'static Layout {
-    static LAYOUTS: OnceLock<Box<[Layout]>> = OnceLock::new();
+pub(super) fn layout(schema: &Schema, id: TypeId) -> &'static Layout {
+    static LAYOUTS: PerVersion<Box<[Layout]>> = PerVersion::new();
     let make = || {
-        let schema = Schema::global();
         let all = schema.definitions();
         all.map(|(_, definition)| of(schema, definition)).collect()
     };
-    &LAYOUTS.get_or_init(make)[id.0 as usize]
+    &LAYOUTS.get(schema.version(), make)[id.0 as usize]
 }
 
 fn of(schema: &Schema, definition: &Definition) -> Layout {

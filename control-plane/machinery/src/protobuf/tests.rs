@@ -1,8 +1,9 @@
-//! Tests of the protobuf codec with Kubernetes 1.36's golden objects in JSON and protobuf, if they are available, and with malformed input.
+//! Tests of the protobuf codec with the golden objects of each version of Kubernetes, if they are available, and with malformed input.
 
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use features::{Features, KubernetesVersion};
 use proptest::prelude::*;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -19,8 +20,8 @@ const SKIPPED: [&str; 3] = [
 ];
 
 /// Returns the name, JSON and protobuf of every golden object, or nothing if the files are not available.
-fn golden_objects() -> Vec<(String, Vec<u8>, Vec<u8>)> {
-    let folder = testbed_core::skip::outside_data("kubernetes/wire");
+fn golden_objects(version: KubernetesVersion) -> Vec<(String, Vec<u8>, Vec<u8>)> {
+    let folder = testbed_core::skip::golden_objects(version.minor());
     let paths = folder
         .into_iter()
         .flat_map(|folder| std::fs::read_dir(folder).expect("a folder"));
@@ -40,8 +41,15 @@ fn golden_objects() -> Vec<(String, Vec<u8>, Vec<u8>)> {
 
 #[test]
 fn golden_objects_match_in_json_and_protobuf() {
+    for version in KubernetesVersion::SUPPORTED {
+        features::set(Features::of(version));
+        compare_golden_objects(version);
+    }
+}
+
+fn compare_golden_objects(version: KubernetesVersion) {
     let (mut seen, mut wrong) = (0, Vec::new());
-    let objects = golden_objects();
+    let objects = golden_objects(version);
     let any = !objects.is_empty();
     for (name, json, protobuf) in objects {
         let expected: Value = serde_json::from_slice(&json).expect("golden files are JSON");
@@ -71,7 +79,7 @@ fn golden_objects_match_in_json_and_protobuf() {
             ));
         }
     }
-    assert_eq!(wrong, [""; 0]);
+    assert_eq!(wrong, [""; 0], "{version}");
     assert!(seen >= 100 || !any, "only {seen} objects were compared");
 }
 
@@ -257,7 +265,13 @@ fn random(ty: Type, depth: u32, rng: &mut StdRng) -> Value {
 
 #[test]
 fn every_type_round_trips_through_protobuf() {
-    let schema = Schema::global();
+    for version in KubernetesVersion::SUPPORTED {
+        features::set(Features::of(version));
+        round_trip_every_type(Schema::global());
+    }
+}
+
+fn round_trip_every_type(schema: &'static Schema) {
     let mut rng = StdRng::seed_from_u64(17);
     // What has no numbers has no such form.
     let has_form = |definition: &Definition| {
@@ -271,7 +285,7 @@ fn every_type_round_trips_through_protobuf() {
             let text = value.to_string();
             let json = json::Json::parse(text.as_bytes()).expect("is JSON");
             let mut bytes = writer::Writer::with_capacity(0);
-            encode::message(id, &json, &mut bytes);
+            encode::message(schema, id, &json, &mut bytes);
             let mut read = Map::new();
             message::read(schema, id, bytes.bytes(), &mut read).expect("is read");
             let mut read = Value::Object(read);

@@ -349,6 +349,8 @@ mod tests {
         flate2::read::GzDecoder::new(&include_bytes!("../../data/descriptions.txt.gz")[..])
             .read_to_string(&mut text)
             .expect("inflates");
+        let lines: Vec<&str> = crate::versions::lines_of(&text, schema.version()).collect();
+        let text = lines.join("\n");
         let description = |definition: &str, field: &str| {
             let of_type = text.split_once(&format!("T {definition} "));
             let of_type = of_type.map_or("", |(_, rest)| rest);
@@ -439,6 +441,7 @@ mod tests {
 
     #[test]
     fn every_field_that_refers_to_an_object_is_visited() {
+        features::set(features::Features::of(features::KubernetesVersion::NEWEST));
         let (mut fields, mut visited) = (fields(), visited());
         let found = forgotten(&fields, &visited);
         assert_eq!(found, [""; 0], "visit them, or list them in NAME_NONE");

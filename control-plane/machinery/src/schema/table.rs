@@ -5,23 +5,27 @@
 //! Types: `s` string, `b` bytes, `t` bool, `i` int32, `l` int64, `d` double, `q` Quantity, `x` IntOrString, `T` Time,
 //! `M` MicroTime, `@n` the n-th definition, `[` list of, `{` map of, `*` an untyped object. Flags: `r` required,
 //! `p` pointer, `o` omitempty, `z` omitzero, `d` zero default. Attributes: `D=` default, `L=` list type and keys,
-//! `M=` map type, `S=` patch strategy, `K=` merge key, `N=` protobuf number, `V=` inlined from, `G=` Go type.
+//! `M=` map type, `S=` patch strategy, `K=` merge key, `N=` protobuf number, `V=` inlined from, `G=` Go type, `F=` feature gate.
+//! A line may hold for some versions only (`versions/lines.rs`); n counts the names of all versions.
 //! The text stays in memory: every name is a slice of it. The table is compiled in, so a malformed one is a bug.
 
 use std::io::Read;
+
+use features::{Gate, KubernetesVersion};
 
 use super::{
     Definition, DefinitionForm, DefinitionKind, Field, List, ListId, ListType, Map, MapId, MapType,
     OMIT_EMPTY, OMIT_ZERO, POINTER, REQUIRED, Schema, Type, TypeId, ZERO_DEFAULT,
 };
+use crate::versions::all_lines;
 
 /// Inflates and parses the compiled-in table.
-pub(super) fn load(compressed: &[u8]) -> Schema {
+pub(super) fn load(compressed: &[u8], version: KubernetesVersion) -> Schema {
     let mut text = String::new();
     flate2::read::GzDecoder::new(compressed)
         .read_to_string(&mut text)
         .expect("the compiled-in schema table inflates");
-    Builder::default().parse(Box::leak(text.into_boxed_str()))
+    Builder::default().parse(Box::leak(text.into_boxed_str()), version)
 }
 
 #[derive(Default)]
@@ -36,20 +40,22 @@ struct Builder {
 }
 
 impl Builder {
-    fn parse(mut self, text: &'static str) -> Schema {
-        const RAW: &str = "T io.k8s.apimachinery.pkg.runtime.RawExtension ";
-        self.raw = text
-            .lines()
-            .filter(|line| line.starts_with("T "))
-            .position(|line| line.starts_with(RAW))
-            .expect("the schema table has RawExtension") as u32;
-        for line in text.lines() {
+    fn parse(mut self, text: &'static str, version: KubernetesVersion) -> Schema {
+        const RAW: &str = "io.k8s.apimachinery.pkg.runtime.RawExtension";
+        let mut names: Vec<&str> = all_lines(text, version)
+            .filter_map(|(line, _)| line.strip_prefix("T ")?.split(' ').next())
+            .collect();
+        names.dedup();
+        let raw = names.binary_search(&RAW);
+        self.raw = raw.expect("the schema table has RawExtension") as u32;
+        // The lines of other versions are parsed too, so that lists and maps get the same identifiers in all versions.
+        for (line, holds) in all_lines(text, version) {
             let mut words = line.split(' ');
             match words.next() {
-                Some("T") => self.definition(words),
+                Some("T") => self.definition(words, holds),
                 Some("F") => {
                     let field = self.field(words);
-                    self.fields.push(field);
+                    self.fields.extend(holds.then_some(field));
                 }
                 _ => unreachable!("the schema table has only T and F lines"),
             }
@@ -58,6 +64,7 @@ impl Builder {
         let key = |kind: &DefinitionKind| (kind.kind, kind.group, kind.version);
         self.kinds.sort_by(|(a, _), (b, _)| key(a).cmp(&key(b)));
         let mut schema = Schema {
+            version,
             definitions: self.definitions.into(),
             lists: self.lists.into(),
             maps: self.maps.into(),
@@ -80,10 +87,19 @@ impl Builder {
         }
     }
 
-    fn definition(&mut self, mut words: std::str::Split<'static, char>) {
-        self.close();
-        let id = TypeId(self.definitions.len() as u32);
+    fn definition(&mut self, mut words: std::str::Split<'static, char>, exists: bool) {
         let name = words.next().expect("a definition has a name");
+        // The lines of one definition for different versions follow each other.
+        match self
+            .definitions
+            .last()
+            .is_some_and(|last| last.name == name)
+        {
+            true if exists => drop(self.definitions.pop()),
+            true => return,
+            false => self.close(),
+        }
+        let id = TypeId(self.definitions.len() as u32);
         let form = words.next().expect("a definition has a form");
         let mut definition = Definition {
             name,
@@ -99,9 +115,10 @@ impl Builder {
             fields: Box::default(),
             always_encoded: Box::default(),
             defaults_below: false,
+            exists,
         };
         let mut kinds = Vec::new();
-        for word in words {
+        for word in words.filter(|_| exists) {
             if word == "untyped" {
                 definition.untyped = true;
             } else if let Some(unions) = word.strip_prefix("U=") {
@@ -138,6 +155,7 @@ impl Builder {
             patch_merge_key: None,
             inlined: None,
             go_type: None,
+            gate: None,
         };
         for word in words {
             let (key, value) = word.split_once('=').expect("an attribute is KEY=value");
@@ -154,6 +172,7 @@ impl Builder {
                 "N" => field.number = value.parse().expect("a field number is a number"),
                 "V" => field.inlined = Some(value),
                 "G" => field.go_type = Some(value),
+                "F" => field.gate = Gate::from_name(value),
                 _ => unreachable!("the schema table has no attribute {key}"),
             }
         }
@@ -310,6 +329,20 @@ mod tests {
                 "{}",
                 definition.name
             );
+        }
+    }
+
+    /// A field with an unknown gate would never be dropped.
+    #[test]
+    fn every_gate_of_a_field_is_known() {
+        let mut text = String::new();
+        let mut inflated = flate2::read::GzDecoder::new(super::super::TABLE);
+        inflated.read_to_string(&mut text).expect("inflates");
+        let words = text.split_whitespace();
+        let gates: Vec<&str> = words.filter_map(|word| word.strip_prefix("F=")).collect();
+        assert!(gates.len() > 50);
+        for gate in gates {
+            assert!(Gate::from_name(gate).is_some(), "{gate}");
         }
     }
 }

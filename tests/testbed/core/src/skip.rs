@@ -28,6 +28,16 @@ pub fn missing_tool(name: impl Display) -> String {
     format!("missing tool: {name}")
 }
 
+/// Returns the folder with upstream's golden objects of Kubernetes 1.`minor`, as [`outside_data`] does.
+pub fn golden_objects(minor: u32) -> Option<PathBuf> {
+    // The version of the recorded documents has its files directly below `kubernetes`.
+    const RECORDED_MINOR: u32 = 36;
+    match minor {
+        RECORDED_MINOR => outside_data("kubernetes/wire"),
+        _ => outside_data(&format!("kubernetes/releases/1.{minor}/wire")),
+    }
+}
+
 /// Returns the path of a file or folder of the external test data. If it does not exist, the test counts as skipped.
 pub fn outside_data(path: &str) -> Option<PathBuf> {
     let found = std::env::var_os(OUTSIDE_DATA).map(|folder| PathBuf::from(folder).join(path));

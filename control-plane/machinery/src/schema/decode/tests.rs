@@ -214,7 +214,13 @@ fn errors_for_unparsable_strings_match_upstream() {
 /// Decoding leaves upstream's own encoding of every type unchanged.
 #[test]
 fn decoding_leaves_golden_objects_unchanged() {
-    let Some(folder) = testbed_core::skip::outside_data("kubernetes/wire") else {
+    for version in features::KubernetesVersion::SUPPORTED {
+        decode_golden_objects(Schema::of(version));
+    }
+}
+
+fn decode_golden_objects(schema: &Schema) {
+    let Some(folder) = testbed_core::skip::golden_objects(schema.version().minor()) else {
         return;
     };
     let entries = std::fs::read_dir(folder).expect("a folder");
@@ -230,12 +236,12 @@ fn decoding_leaves_golden_objects_unchanged() {
         let api = value["apiVersion"].as_str().unwrap_or_default().to_owned();
         let (group, version) = api.split_once('/').unwrap_or(("", &api));
         let kind = value["kind"].as_str().unwrap_or_default().to_owned();
-        let Some(id) = Schema::global().kind(group, version, &kind) else {
+        let Some(id) = schema.kind(group, version, &kind) else {
             continue;
         };
         seen += 1;
         let before = value.clone();
-        match decode(Schema::global(), id, &mut value, Form::Complete) {
+        match decode(schema, id, &mut value, Form::Complete) {
             Ok(unknown) if unknown.is_empty() && value == before => {}
             Ok(unknown) => wrong.push(format!(
                 "{api} {kind}: {unknown:?}{}",
@@ -245,7 +251,7 @@ fn decoding_leaves_golden_objects_unchanged() {
         }
     }
     assert!(seen > 50, "only {seen} golden objects found");
-    assert_eq!(wrong, Vec::<String>::new());
+    assert_eq!(wrong, Vec::<String>::new(), "{}", schema.version());
 }
 
 /// The first location where two values differ.

@@ -1,0 +1,39 @@
+//! What differs between the supported versions of Kubernetes, and between the states of their feature gates.
+//!
+//! The tables in `data/` hold all versions, and name the gate of each field. A field of another version is an unknown field. A field whose
+//! gate is off is decoded, and then dropped.
+
+mod disabled;
+mod lines;
+mod paths;
+mod unavailable;
+
+use std::sync::OnceLock;
+
+use features::KubernetesVersion;
+
+pub use disabled::DisabledFields;
+pub(crate) use lines::{all_lines, lines_of};
+pub use unavailable::{StaleFields, unavailable};
+
+/// Returns whether this process has the behavior that upstream introduced in `version` without a feature gate.
+pub fn since(version: KubernetesVersion) -> bool {
+    features::current().version() >= version
+}
+
+/// A value for each supported version, which is computed when it is first needed.
+pub(crate) struct PerVersion<T>([OnceLock<T>; KubernetesVersion::SUPPORTED.len()]);
+
+impl<T> PerVersion<T> {
+    pub(crate) const fn new() -> Self {
+        Self([const { OnceLock::new() }; KubernetesVersion::SUPPORTED.len()])
+    }
+
+    pub(crate) fn get(&self, version: KubernetesVersion, compute: impl FnOnce() -> T) -> &T {
+        let index = version.minor() - KubernetesVersion::OLDEST.minor();
+        self.0[index as usize].get_or_init(compute)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,28 @@
+//! Reads the generated tables that hold several versions of Kubernetes.
+//!
+//! A line that begins with `>=37 ` holds from that minor version on, one that begins with `<=36 ` up to that version, and one with both for
+//! the versions between them. Every other line holds for all versions.
+
+use features::KubernetesVersion;
+
+/// Returns every line without its range of versions, and whether the line holds for `version`.
+pub(crate) fn all_lines(
+    table: &str,
+    version: KubernetesVersion,
+) -> impl Iterator<Item = (&str, bool)> {
+    table.lines().map(move |line| {
+        let (since, line) = bound(line, ">=").unwrap_or((0, line));
+        let (until, line) = bound(line, "<=").unwrap_or((u32::MAX, line));
+        (line, (since..=until).contains(&version.minor()))
+    })
+}
+
+/// Returns the lines that hold for `version`.
+pub(crate) fn lines_of(table: &str, version: KubernetesVersion) -> impl Iterator<Item = &str> {
+    all_lines(table, version).filter_map(|(line, holds)| holds.then_some(line))
+}
+
+fn bound<'t>(line: &'t str, operator: &str) -> Option<(u32, &'t str)> {
+    let (minor, rest) = line.strip_prefix(operator)?.split_once(' ')?;
+    Some((minor.parse().ok()?, rest))
+}

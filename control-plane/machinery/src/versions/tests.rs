@@ -1,0 +1,177 @@
+//! Tests of the fields and kinds that depend on the version of Kubernetes or on a feature gate.
+
+use features::{Features, Gate, KubernetesVersion};
+use serde_json::{Value, json};
+
+use super::*;
+use crate::{Form, KindTable, ObjectExt, Schema, TypeId, decode};
+
+const OLD: Features = Features::of(KubernetesVersion::V1_36);
+const NEW: Features = Features::of(KubernetesVersion::V1_37);
+
+fn object(api_version: &str, kind: &str, mut rest: Value) -> Value {
+    rest["apiVersion"] = api_version.into();
+    rest["kind"] = kind.into();
+    rest
+}
+
+fn group_and_version(object: &Value) -> (&str, &str) {
+    let stated = object.api_version();
+    stated.split_once('/').unwrap_or(("", stated))
+}
+
+fn type_of(object: &Value) -> TypeId {
+    let (group, version) = group_and_version(object);
+    let id = Schema::of(NEW.version()).kind(group, version, object.kind());
+    id.expect("a built-in kind")
+}
+
+fn pod(spec: Value) -> Value {
+    object("v1", "Pod", json!({"spec": spec}))
+}
+
+fn projecting(source: Value) -> Value {
+    pod(json!({"volumes": [{"projected": {"sources": [{"secret": {}}, source]}}]}))
+}
+
+fn stateful_set(rolling_update: Value) -> Value {
+    let spec = json!({"updateStrategy": {"rollingUpdate": rolling_update}});
+    object("apps/v1", "StatefulSet", json!({"spec": spec}))
+}
+
+fn autoscaler(minimum: u32, condition: Value) -> Value {
+    let rest = json!({"spec": {"minReplicas": minimum}, "status": {"conditions": [condition]}});
+    object("autoscaling/v2", "HorizontalPodAutoscaler", rest)
+}
+
+#[test]
+fn lines_hold_for_their_range_of_versions() {
+    let table = "a\n<=36 b\n>=37 c\n>=37 <=37 d\n>=38 e\n";
+    let of = |features: Features| lines_of(table, features.version()).collect::<String>();
+    assert_eq!([of(OLD), of(NEW)], ["ab", "acd"]);
+}
+
+#[test]
+fn field_of_a_later_version_is_unknown() {
+    for (features, unknown) in [(OLD, 1), (NEW, 0)] {
+        let mut pod = pod(json!({"volumes": [{"emptyDir": {"mode": 448}}]}));
+        let (schema, id) = (Schema::of(features.version()), type_of(&pod));
+        let found = decode(schema, id, &mut pod, Form::Complete).expect("decodes");
+        assert_eq!(found.len(), unknown, "{features}");
+    }
+}
+
+#[test]
+fn disabled_fields_are_dropped_unless_the_old_object_uses_their_feature() {
+    let container = |container: Value| pod(json!({"initContainers": [container]}));
+    let lease = |spec: Value| object("coordination.k8s.io/v1", "Lease", json!({"spec": spec}));
+    let slice = |attribute: Value| {
+        let spec = json!({"devices": [{"attributes": {"x": attribute, "y": {"int": 1}}}]});
+        object("resource.k8s.io/v1", "ResourceSlice", json!({"spec": spec}))
+    };
+    let cron_job = |volume: Value| {
+        let job = json!({"spec": {"template": {"spec": {"volumes": [{"emptyDir": volume}]}}}});
+        object("batch/v1", "CronJob", json!({"spec": {"jobTemplate": job}}))
+    };
+    let mount = |mount: Value| {
+        let status = json!({"containerStatuses": [{"volumeMounts": [mount]}]});
+        object("v1", "Pod", json!({"status": status}))
+    };
+    let none = || json!({});
+    #[rustfmt::skip]
+    let cases = [
+        (OLD, pod(json!({"schedulingGroup": {"podGroupName": "g"}})), pod(none())),
+        (OLD, projecting(json!({"clusterTrustBundle": {"path": "a"}})), projecting(none())),
+        (OLD, projecting(json!({"podCertificate": {"keyPath": "a"}})), projecting(none())),
+        (OLD, container(json!({"lifecycle": {"stopSignal": "SIGINT"}})), container(none())),
+        (OLD, mount(json!({"volumeStatus": {"image": {}}})), mount(none())),
+        (OLD, stateful_set(json!({"maxUnavailable": 2})), stateful_set(none())),
+        (NEW.with(Gate::MaxUnavailableStatefulSet, false), stateful_set(json!({"maxUnavailable": 2})), stateful_set(none())),
+        (NEW, lease(json!({"preferredHolder": "a"})), lease(none())),
+        (NEW, slice(json!({"ints": [1]})), slice(none())),
+        (NEW, cron_job(json!({"mode": 448})), cron_job(none())),
+    ];
+    for (features, with, without) in &cases {
+        let disabled = DisabledFields::new(type_of(with), *features);
+        for (old, expected) in [
+            (None, without),
+            (Some(without), without),
+            (Some(with), with),
+        ] {
+            let mut written = with.clone();
+            disabled.drop_from(&mut written, old);
+            assert_eq!(written, *expected, "{features}, old: {old:?}");
+        }
+    }
+}
+
+#[test]
+fn one_feature_in_use_does_not_keep_the_fields_of_another() {
+    let old = projecting(json!({"clusterTrustBundle": {"path": "a"}}));
+    let mut written = old.clone();
+    written["spec"]["schedulingGroup"] = json!({"podGroupName": "g"});
+    DisabledFields::new(type_of(&old), OLD).drop_from(&mut written, Some(&old));
+    assert_eq!(written, old);
+}
+
+#[test]
+fn fields_that_a_version_lacks_are_named_unless_they_are_reports_or_defaults() {
+    let bundle = projecting(json!({"clusterTrustBundle": {"path": "a"}}));
+    let validations = json!([{"expression": "true", "message": "a.includes(b)"}, {"expression": "[1].includes(1)"}]);
+    let policy = object(
+        "admissionregistration.k8s.io/v1",
+        "ValidatingAdmissionPolicy",
+        json!({"spec": {"validations": validations}}),
+    );
+    let mode = pod(json!({"volumes": [{"emptyDir": {"mode": 448}}]}));
+    #[rustfmt::skip]
+    let cases = [
+        (OLD, bundle.clone(), "spec.volumes[0].projected.sources[1].clusterTrustBundle"),
+        (NEW, bundle, ""),
+        (OLD, policy.clone(), "spec.validations[1].expression"),
+        (NEW, policy, ""),
+        (OLD, mode, "spec.volumes[0].emptyDir.mode"),
+        (OLD, pod(json!({"ofNoVersion": 1})), ""),
+        (OLD, stateful_set(json!({"maxUnavailable": 2})), "spec.updateStrategy.rollingUpdate.maxUnavailable"),
+        (OLD, stateful_set(json!({"maxUnavailable": 1})), ""),
+        (OLD, autoscaler(0, json!({})), "spec.minReplicas"),
+        (NEW, autoscaler(0, json!({})), ""),
+        (OLD, autoscaler(1, json!({"observedGeneration": 1})), ""),
+        (OLD, object("storage.k8s.io/v1", "CSINode", json!({"status": {}})), ""),
+    ];
+    let kinds = KindTable::all();
+    for (features, object, expected) in cases {
+        let kind = kinds.kind(group_and_version(&object).0, object.kind());
+        let found = unavailable(kind.expect("a built-in kind"), &object, features);
+        assert_eq!(found.join(" "), expected, "{features}: {object}");
+    }
+}
+
+#[test]
+fn reports_of_a_later_version_are_removed_from_stored_objects() {
+    let stored = autoscaler(1, json!({"observedGeneration": 1}));
+    for (features, expected) in [(OLD, autoscaler(1, json!({}))), (NEW, stored.clone())] {
+        let mut read = stored.clone();
+        StaleFields::new(type_of(&stored), features.version()).remove_from(&mut read);
+        assert_eq!(read, expected, "{features}");
+    }
+}
+
+#[test]
+fn kinds_are_served_by_version_and_gate() {
+    let missing = |features: Features| {
+        let (all, served) = (KindTable::all(), KindTable::of(features));
+        let missing = all
+            .iter()
+            .filter(|kind| served.kind(&kind.group, &kind.kind).is_none());
+        let mut names: Vec<String> = missing.map(|kind| kind.kind.to_string()).collect();
+        names.sort();
+        names.join(" ")
+    };
+    let new = "ClusterTrustBundle DeviceTaintRule PodCertificateRequest StorageVersionMigration";
+    assert_eq!(missing(OLD), new);
+    assert_eq!(missing(OLD.with(Gate::ClusterTrustBundle, true)), new);
+    assert_eq!(missing(NEW), "");
+    let without = NEW.with(Gate::StorageVersionMigrator, false);
+    assert_eq!(missing(without), "StorageVersionMigration");
+}

@@ -1,0 +1,156 @@
+//! What a change of the cluster's version or gates means for the objects that are stored.
+
+use features::{Features, Gate, KubernetesVersion};
+use serde_json::Value;
+
+use super::paths::FieldPaths;
+use crate::kind::Kind;
+use crate::meta::ObjectExt;
+use crate::schema::{Definition, DefinitionForm, Schema, Type, TypeId};
+
+/// The fields, by type, that only the API server or a component's report sets. Nothing that a user wrote is lost with them.
+const REPORTS: [(&str, &str); 3] = [
+    ("CSINode", "status"),
+    ("HorizontalPodAutoscalerCondition", "observedGeneration"),
+    ("NodeSystemInfo", "runningInUserNamespace"),
+];
+
+/// The defaults that a feature gives to every object, by type and field, as JSON. They ask for the behavior without the feature.
+const DEFAULTS: [(&str, &str, &str); 2] = [
+    ("CSIDriverSpec", "preventPodSchedulingIfMissing", "false"),
+    ("RollingUpdateStatefulSetStrategy", "maxUnavailable", "1"),
+];
+
+const GROUPS_WITH_CEL: [&str; 3] = [
+    "admissionregistration.k8s.io",
+    "apiextensions.k8s.io",
+    "resource.k8s.io",
+];
+/// The endings of the paths of fields that hold CEL.
+const CEL_FIELDS: [&str; 3] = [".expression", "Expression", ".rule"];
+
+/// Returns the paths of the object's fields that would not work under `features`, because the version lacks them or their value, or their
+/// gate is off. Reports and the defaults of features are left out. Whether the kind itself is served, [`Kind::is_served`] says.
+pub fn unavailable(kind: &Kind, object: &Value, features: Features) -> Vec<String> {
+    let mut search = Search {
+        schema: Schema::of(features.version()),
+        features,
+        found: Vec::new(),
+    };
+    let (group, version) = match object.api_version() {
+        "" => (&*kind.group, kind.versions.first().map_or("", |v| &**v)),
+        stated => stated.split_once('/').unwrap_or(("", stated)),
+    };
+    let root = search.schema.kind(group, version, &kind.kind);
+    if let Some(root) = root.filter(|_| !kind.is_custom()) {
+        search.value(Type::Struct(root), object, "");
+    }
+    if (group, &*kind.kind) == ("autoscaling", "HorizontalPodAutoscaler")
+        && object.number(&["spec", "minReplicas"]) == Some(0)
+        && !features.enabled(Gate::HPAScaleToZero)
+    {
+        search.found.push("spec.minReplicas".to_owned());
+    }
+    if features.version() < KubernetesVersion::V1_37 && GROUPS_WITH_CEL.contains(&group) {
+        calls_of(".includes(", object, "", &mut search.found);
+    }
+    search.found
+}
+
+/// Adds the paths of the CEL expressions that contain `call`.
+fn calls_of(call: &str, value: &Value, path: &str, found: &mut Vec<String>) {
+    match value {
+        Value::String(text)
+            if text.contains(call) && CEL_FIELDS.iter().any(|end| path.ends_with(end)) =>
+        {
+            found.push(path.trim_start_matches('.').to_owned());
+        }
+        Value::Array(items) => {
+            for (index, item) in items.iter().enumerate() {
+                calls_of(call, item, &format!("{path}[{index}]"), found);
+            }
+        }
+        Value::Object(members) => {
+            for (name, member) in members {
+                calls_of(call, member, &format!("{path}.{name}"), found);
+            }
+        }
+        _ => {}
+    }
+}
+
+struct Search {
+    schema: &'static Schema,
+    features: Features,
+    found: Vec<String>,
+}
+
+impl Search {
+    fn value(&mut self, ty: Type, value: &Value, path: &str) {
+        let schema = self.schema;
+        match (ty, value) {
+            _ if schema.element_definition(ty).is_none() => {}
+            (Type::List(list), Value::Array(items)) => {
+                for (index, item) in items.iter().enumerate() {
+                    self.value(schema.list(list).item, item, &format!("{path}[{index}]"));
+                }
+            }
+            (Type::Map(map), Value::Object(entries)) => {
+                for (key, entry) in entries {
+                    self.value(schema.map(map).value, entry, &format!("{path}[{key}]"));
+                }
+            }
+            (Type::Struct(id), Value::Object(members))
+                if schema.definition(id).form == DefinitionForm::Struct =>
+            {
+                for (name, member) in members.iter().filter(|(_, member)| !member.is_null()) {
+                    let path = format!("{path}.{name}");
+                    self.field(id, name, member, path.trim_start_matches('.'));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn field(&mut self, holder: TypeId, name: &str, value: &Value, path: &str) {
+        let definition = self.schema.definition(holder);
+        match definition.field(name) {
+            Some(field) if field.gate.is_none_or(|gate| self.features.enabled(gate)) => {
+                self.value(field.ty, value, path);
+            }
+            None if !is_in_any_version(holder, name) => {}
+            _ if is_implied(definition.short_name(), name, value) => {}
+            _ => self.found.push(path.to_owned()),
+        }
+    }
+}
+
+fn is_in_any_version(holder: TypeId, name: &str) -> bool {
+    let mut schemas = KubernetesVersion::SUPPORTED.into_iter().map(Schema::of);
+    schemas.any(|schema| schema.definition(holder).field(name).is_some())
+}
+
+fn is_implied(holder: &str, name: &str, value: &Value) -> bool {
+    REPORTS.contains(&(holder, name)) || DEFAULTS.contains(&(holder, name, &value.to_string()))
+}
+
+/// The reports of a later version that stored objects of one type may still hold after the cluster's version was lowered.
+#[derive(Debug, Default)]
+pub struct StaleFields(FieldPaths<()>);
+
+impl StaleFields {
+    pub fn new(id: TypeId, version: KubernetesVersion) -> Self {
+        let select = |definition: &Definition| -> Vec<_> {
+            let stale = REPORTS.iter().filter(|(holder, name)| {
+                *holder == definition.short_name() && definition.field(name).is_none()
+            });
+            stale.map(|(_, name)| (*name, ())).collect()
+        };
+        Self(FieldPaths::new(Schema::of(version), id, &select))
+    }
+
+    /// Removes the fields from a stored object, so that a patch of it is not rejected for unknown fields.
+    pub fn remove_from(&self, object: &mut Value) {
+        self.0.remove(object, &|()| true);
+    }
+}
