@@ -76,6 +76,7 @@ fn parse(text: &str, node_name: &str) -> Result<(Value, Vec<String>), ManifestEr
     apply_defaults(schema, id, &mut pod);
     let strategy = validation::strategy_for("", "Pod");
     strategy.default(&mut pod);
+    validation::default_pod_level_resources(&mut pod);
     let mut errors = validate_meta_create(&pod, true, |name| dns_subdomain_errors(&name.checked()));
     strategy.validate_create(&pod, &mut errors);
     if !errors.is_empty() {

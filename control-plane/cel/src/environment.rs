@@ -10,7 +10,7 @@ use crate::schema::Schema;
 use crate::source::{Issues, Source};
 use crate::types::Type;
 
-/// The variables of an expression, by name and type. The functions are always those of Kubernetes 1.36.
+/// The variables of an expression, by name and type. The functions are those of the process's version of Kubernetes.
 #[derive(Clone, Default)]
 pub struct Environment<'s> {
     variables: Vec<(Arc<str>, Type<'s>)>,

@@ -8,6 +8,8 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use features::KubernetesVersion;
+
 use crate::cost::CostRule;
 use crate::cost_tracker::CostTracker;
 use crate::error::Error;
@@ -56,6 +58,9 @@ pub(crate) struct Function {
 /// The functions that are available only in mutations.
 const FOR_PATCHES: &[&str] = &["jsonpatch.escapeKey"];
 
+/// The functions that not all supported versions of Kubernetes have, each with the first version that has it.
+const INTRODUCED: &[(&str, KubernetesVersion)] = &[("includes", KubernetesVersion::V1_37)];
+
 static FUNCTIONS: LazyLock<HashMap<&'static str, Function>> = LazyLock::new(|| {
     let libraries: [&[Row]; 14] = [
         operators::ROWS,
@@ -92,7 +97,11 @@ static FUNCTIONS: LazyLock<HashMap<&'static str, Function>> = LazyLock::new(|| {
 /// Looks up a function by name.
 pub(crate) fn function(name: &str, with_patches: bool) -> Option<&'static Function> {
     let found = FUNCTIONS.get(name)?;
-    (with_patches || !FOR_PATCHES.contains(&name)).then_some(found)
+    let is_later = |(later, since): &(&str, KubernetesVersion)| {
+        *later == name && features::current().version() < *since
+    };
+    let is_hidden = !with_patches && FOR_PATCHES.contains(&name) || INTRODUCED.iter().any(is_later);
+    (!is_hidden).then_some(found)
 }
 
 /// Returns whether the function is a type conversion, whose result for constants is known before the program runs.

@@ -1,4 +1,4 @@
-//! The Common Expression Language as Kubernetes 1.36 uses it: rules in the schemas of custom resources, admission policies,
+//! The Common Expression Language as Kubernetes uses it: rules in the schemas of custom resources, admission policies,
 //! match conditions of webhooks.
 //!
 //! An [`Environment`] says which variables an expression may use and of which types they are. It checks a text, with upstream's

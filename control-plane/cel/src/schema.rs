@@ -163,19 +163,24 @@ impl Schema for Resource<'_> {
 /// The schemas of the fields that every resource has: strings, and metadata with two string fields.
 enum Meta {
     Text,
+    /// A string of at most this many characters.
+    Name(i64),
     Metadata,
 }
 
 impl Schema for Meta {
     fn shape(&self) -> Shape<'_> {
         match self {
-            Meta::Text => Shape::String,
+            Meta::Text | Meta::Name(_) => Shape::String,
             Meta::Metadata => Shape::Object,
         }
     }
 
     fn property(&self, name: &str) -> Option<&dyn Schema> {
+        let is_bounded = || features::current().version() >= features::KubernetesVersion::V1_37;
         match (self, name) {
+            (Meta::Metadata, "name") if is_bounded() => Some(&Meta::Name(253)),
+            (Meta::Metadata, "generateName") if is_bounded() => Some(&Meta::Name(252)),
             (Meta::Metadata, "name" | "generateName") => Some(&Meta::Text),
             _ => None,
         }
@@ -188,7 +193,10 @@ impl Schema for Meta {
     }
 
     fn max_size(&self) -> Option<i64> {
-        None
+        match self {
+            Meta::Name(most) => Some(*most),
+            _ => None,
+        }
     }
 }
 
@@ -246,4 +254,25 @@ pub(crate) fn most_elements(schema: &dyn Schema) -> u64 {
         | Shape::Any => 0,
     };
     most as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use features::{Features, KubernetesVersion};
+
+    use super::*;
+
+    #[test]
+    fn cost_of_a_name_is_bounded_from_its_version_on() {
+        for (version, is_bounded) in [
+            (KubernetesVersion::V1_36, false),
+            (KubernetesVersion::V1_37, true),
+        ] {
+            features::set(Features::of(version));
+            let name = Meta::Metadata
+                .property("name")
+                .expect("metadata has a name");
+            assert_eq!(most_elements(name) == 4 * 253, is_bounded, "{version}");
+        }
+    }
 }

@@ -46,3 +46,21 @@ fn expressions_evaluate_to_what_the_table_says() {
     }
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
 }
+
+#[test]
+fn includes_exists_from_its_version_on() {
+    let undeclared = outcome("[1].includes(1)");
+    assert!(
+        undeclared.contains("undeclared reference to 'includes'"),
+        "{undeclared}"
+    );
+    features::set(features::Features::of(features::KubernetesVersion::V1_37));
+    for (expression, expected) in [
+        ("[1, 2].includes(2)", "true"),
+        ("[1, 2].includes('2')", "false"),
+        ("object.spec.replicas.includes(3)", "true"),
+        ("'ab'.includes('a')", "false"),
+    ] {
+        assert_eq!(outcome(expression), expected, "{expression}");
+    }
+}

@@ -6,6 +6,7 @@ mod behavior;
 mod metrics;
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, path_segment_errors};
+use features::Gate;
 use serde_json::{Value, json};
 
 use super::RestStrategy;
@@ -63,12 +64,15 @@ impl RestStrategy for HorizontalPodAutoscaler {
             target: target_group(object),
             described: Group::MayBeEmpty,
         };
-        validate(object, 1, groups, errors);
+        validate(object, fewest_replicas(), groups, errors);
     }
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
         // What an old object has may stay, though it could not be created any more.
-        let fewest = old.number(&["spec", "minReplicas"]).unwrap_or(1).min(1);
+        let fewest = old
+            .number(&["spec", "minReplicas"])
+            .unwrap_or(1)
+            .min(fewest_replicas());
         let target = |object: &Value, field: &str| {
             let target = object.text(&["spec", "scaleTargetRef", field]);
             target.to_owned()
@@ -133,6 +137,11 @@ impl Group {
             _ => None,
         }
     }
+}
+
+/// Returns the lower bound of `minReplicas`.
+fn fewest_replicas() -> i64 {
+    i64::from(!features::enabled(Gate::HPAScaleToZero))
 }
 
 /// Returns the group requirement for the scale target. The group may be empty only for ReplicationControllers, the only scalable kind of

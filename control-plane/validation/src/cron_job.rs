@@ -10,11 +10,10 @@ use serde_json::{Map, Value};
 
 use super::checks::{Errors, not_negative, one_of};
 use super::values::{fill, fill_text, get_mut};
-use super::{RestStrategy, job, pod_disabled_fields, workload_checks};
+use super::{RestStrategy, job, workload_checks};
 
 /// The maximum length of a CronJob's name, so that the names of its Jobs still fit a label.
 const MAX_NAME_LENGTH: usize = 52;
-const TEMPLATE: [&str; 4] = ["spec", "jobTemplate", "spec", "template"];
 
 pub(super) struct CronJob;
 
@@ -35,15 +34,6 @@ impl RestStrategy for CronJob {
 
     fn prepare_create(&self, object: &mut Value) {
         object.set(&["status"], Map::new());
-        if let Some(template) = get_mut(object, &TEMPLATE) {
-            pod_disabled_fields::template(template, None);
-        }
-    }
-
-    fn prepare_update(&self, object: &mut Value, old: &Value) {
-        if let Some(template) = get_mut(object, &TEMPLATE) {
-            pod_disabled_fields::template(template, old.field(&TEMPLATE));
-        }
     }
 
     fn validate_create(&self, object: &Value, errors: &mut Errors) {

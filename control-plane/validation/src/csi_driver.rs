@@ -4,7 +4,9 @@
 
 use std::collections::HashSet;
 
+use api_machinery::versions::since;
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt};
+use features::{Gate, KubernetesVersion};
 use serde_json::{Value, json};
 
 use super::RestStrategy;
@@ -15,8 +17,6 @@ const GROUP_POLICIES: [&str; 3] = ["File", "None", "ReadWriteOnceWithFSType"];
 const LIFECYCLE_MODES: [&str; 2] = ["Persistent", "Ephemeral"];
 /// The minimum period, in seconds, between updates of the number of volumes that a node can take.
 const MIN_UPDATE_PERIOD_SECONDS: i64 = 10;
-/// The path of a CSIDriver field whose feature gate is disabled, so that it is dropped.
-const LIMIT_SCALING: [&str; 2] = ["spec", "preventPodSchedulingIfMissing"];
 
 pub(super) struct CsiDriver;
 
@@ -32,6 +32,9 @@ impl RestStrategy for CsiDriver {
             ] {
                 fill(spec, field, false);
             }
+            if features::enabled(Gate::VolumeLimitScaling) {
+                fill(spec, "preventPodSchedulingIfMissing", false);
+            }
             fill(spec, "fsGroupPolicy", "ReadWriteOnceWithFSType");
             if spec.list(&["volumeLifecycleModes"]).is_empty() {
                 set(spec, "volumeLifecycleModes", json!(["Persistent"]));
@@ -42,13 +45,6 @@ impl RestStrategy for CsiDriver {
     fn prepare_create(&self, object: &mut Value) {
         // Only changes are counted.
         object.remove_field(&["metadata", "generation"]);
-        object.remove_field(&LIMIT_SCALING);
-    }
-
-    fn prepare_update(&self, object: &mut Value, old: &Value) {
-        if old.field(&LIMIT_SCALING).is_none() {
-            object.remove_field(&LIMIT_SCALING);
-        }
     }
 
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
@@ -83,8 +79,14 @@ impl RestStrategy for CsiDriver {
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
         self.validate_create(object, errors);
+        // Earlier versions misspell the field in this error.
+        let attach = if since(KubernetesVersion::V1_37) {
+            "attachRequired"
+        } else {
+            "attachedRequired"
+        };
         for (field, shown) in [
-            ("attachRequired", "attachedRequired"),
+            ("attachRequired", attach),
             ("volumeLifecycleModes", "volumeLifecycleModes"),
         ] {
             let value = object.field(&["spec", field]);

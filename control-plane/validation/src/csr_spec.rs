@@ -4,10 +4,7 @@
 
 use std::collections::HashSet;
 
-use api_machinery::{
-    FieldError, FieldPath, MAX_LABEL_LENGTH, MAX_SUBDOMAIN_LENGTH, ObjectExt, dns_label_errors,
-    dns_subdomain_errors, go_quote,
-};
+use api_machinery::{FieldError, FieldPath, ObjectExt};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
@@ -16,6 +13,7 @@ use x509_parser::pem::Pem;
 use x509_parser::prelude::{FromDer, X509Error};
 
 use super::checks::Errors;
+use super::signers::signer_name;
 
 const MIN_EXPIRATION_SECONDS: i64 = 600;
 /// The signer name of requests from before signers had names. It has no signer of its own.
@@ -107,50 +105,6 @@ fn usages(usages: &[Value], path: &FieldPath<'_>, errors: &mut Errors) {
     let mut seen = HashSet::new();
     for (i, usage) in texts().filter(|(_, usage)| !seen.insert(*usage)) {
         errors.push(FieldError::duplicate(&path.index(i), usage));
-    }
-}
-
-/// Validates a signer name such as `example.com/signer`.
-fn signer_name(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
-    const MAX_NAME: usize = 2 * MAX_SUBDOMAIN_LENGTH + MAX_LABEL_LENGTH + 2;
-    if name.is_empty() {
-        errors.push(FieldError::required(path, ""));
-        return;
-    }
-    let parts = name.split_once('/').filter(|(_, rest)| !rest.contains('/'));
-    let Some((domain, rest)) = parts else {
-        let why = "must be a fully qualified domain and path of the form 'example.com/signer-name'";
-        errors.push(FieldError::invalid(path, name, why));
-        return;
-    };
-    if domain.len() > MAX_SUBDOMAIN_LENGTH {
-        errors.push(FieldError::too_long(path, MAX_SUBDOMAIN_LENGTH));
-    }
-    first_wrong_label(domain, dns_label_errors, path, errors);
-    if !domain.contains('.') {
-        let why = "should be a domain with at least two segments separated by dots";
-        errors.push(FieldError::invalid(path, domain, why));
-    }
-    first_wrong_label(rest, dns_subdomain_errors, path, errors);
-    if name.len() > MAX_NAME {
-        errors.push(FieldError::too_long(path, MAX_NAME));
-    }
-}
-
-/// Reports only the first invalid DNS label of `text`, because further labels would repeat the same errors.
-fn first_wrong_label(
-    text: &str,
-    label_errors: fn(&str) -> Vec<String>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
-    let mut labels = text.split('.').map(|label| (label, label_errors(label)));
-    if let Some((label, messages)) = labels.find(|(_, messages)| !messages.is_empty()) {
-        let label = go_quote(label);
-        let messages = messages
-            .into_iter()
-            .map(|why| format!("validating label {label}: {why}"));
-        errors.extend(messages.map(|why| FieldError::invalid(path, text, why)));
     }
 }
 

@@ -48,7 +48,6 @@ impl RestStrategy for DaemonSet {
     fn prepare_create(&self, object: &mut Value) {
         let count = template_generation(object).unwrap_or_default().max(1);
         set_template_generation(object, count);
-        workload::prepare_template(object, None);
         let zero = [
             "currentNumberScheduled",
             "numberMisscheduled",
@@ -63,7 +62,6 @@ impl RestStrategy for DaemonSet {
     }
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
-        workload::prepare_template(object, Some(old));
         let changed = object.field(&["spec", "template"]) != old.field(&["spec", "template"]);
         // Whoever creates the set may have written any number.
         let count = template_generation(old).unwrap_or(1);

@@ -47,11 +47,9 @@ impl RestStrategy for Deployment {
 
     fn prepare_create(&self, object: &mut Value) {
         object.set(&["status"], Map::new());
-        workload::prepare_template(object, None);
     }
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
-        workload::prepare_template(object, Some(old));
         // Annotations are copied to the replica sets, so a change of them is one of what is desired.
         if object.annotations() != old.annotations() {
             object.set(&["metadata", "generation"], old.generation() + 1);

@@ -1,7 +1,7 @@
 //! Validation of the `resource.k8s.io` kinds: the devices that drivers publish, that classes select, and that claims request and are
 //! allocated.
 //!
-//! Each part of the API has its own file, and the strategies of the four kinds combine them.
+//! Each part of the API has its own file, and the strategies of the kinds combine them.
 //!
 //! Upstream: `pkg/apis/resource/validation`.
 
@@ -23,11 +23,13 @@ mod requests;
 mod selectors;
 mod slice;
 mod status;
+mod taint_rule;
 mod taints;
 
 pub(super) use claim::{ResourceClaim, ResourceClaimTemplate};
 pub(super) use class::DeviceClass;
 pub(super) use slice::ResourceSlice;
+pub(super) use taint_rule::DeviceTaintRule;
 
 /// Validates each element of a list that may have at most `most` elements. For a longer list only its length is reported.
 fn each(

@@ -4,21 +4,17 @@
 
 use std::collections::HashMap;
 
-use api_machinery::{FieldError, FieldPath, ObjectExt, Timestamp, go_quote, internal_diff};
+use api_machinery::{FieldError, FieldPath, ObjectExt, go_quote, internal_diff};
 use serde_json::Value;
 
 use super::checks::Errors;
 use super::pod_checks::{self, annotations};
 use super::subresources::SubresourceStrategy;
-use super::{only_new, pod, pod_disabled_fields};
+use super::{only_new, pod};
 
 pub(super) struct EphemeralContainers;
 
 impl SubresourceStrategy for EphemeralContainers {
-    fn prepare(&self, pod: &mut Value, old: &Value, _now: Timestamp) {
-        pod_disabled_fields::template(pod, Some(old));
-    }
-
     fn validate(&self, pod: &Value, old: &Value, errors: &mut Errors) {
         if pod::is_static(old) {
             let detail = "static pods do not support ephemeral containers";

@@ -45,7 +45,6 @@ impl RestStrategy for Job {
 
     fn prepare_create(&self, job: &mut Value) {
         job.set(&["status"], Map::new());
-        workload::prepare_template(job, None);
         let labelled = job
             .map(&TEMPLATE_LABELS)
             .is_some_and(|labels| !labels.is_empty());
@@ -58,8 +57,7 @@ impl RestStrategy for Job {
         }
     }
 
-    fn prepare_update(&self, job: &mut Value, old: &Value) {
-        workload::prepare_template(job, Some(old));
+    fn prepare_update(&self, job: &mut Value, _old: &Value) {
         labels_of_template(job);
     }
 

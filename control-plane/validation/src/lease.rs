@@ -2,32 +2,15 @@
 //!
 //! Upstream: `pkg/registry/coordination/lease`.
 
-use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt};
+use api_machinery::{FieldError, FieldPath, ObjectExt};
 use serde_json::Value;
 
 use super::RestStrategy;
 use super::checks::{Errors, not_negative};
 
-/// The Lease fields of coordinated leader election, a feature that is disabled by default.
-const COORDINATED: [&str; 2] = ["strategy", "preferredHolder"];
-
 pub(super) struct Lease;
 
 impl RestStrategy for Lease {
-    fn prepare_create(&self, object: &mut Value) {
-        for field in COORDINATED {
-            object.remove_field(&["spec", field]);
-        }
-    }
-
-    fn prepare_update(&self, object: &mut Value, old: &Value) {
-        for field in COORDINATED {
-            if old.field(&["spec", field]).is_none() {
-                object.remove_field(&["spec", field]);
-            }
-        }
-    }
-
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
         let path = FieldPath::root("spec");
         let spec = object.field(&["spec"]).unwrap_or(&Value::Null);
@@ -49,15 +32,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::check::{created, stored};
+    use crate::check::created;
 
     #[test]
-    fn lease_duration_must_be_positive_and_disabled_fields_are_dropped() {
+    fn lease_duration_must_be_positive() {
         assert_eq!(
             created(&Lease, json!({"spec": {"leaseDurationSeconds": 0}})),
             ["spec.leaseDurationSeconds: Invalid value: 0: must be greater than 0"]
         );
-        let kept = stored(&Lease, json!({"spec": {"preferredHolder": "a"}}));
-        assert_eq!(kept, json!({"spec": {}}));
     }
 }

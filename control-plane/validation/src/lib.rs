@@ -14,6 +14,7 @@ mod autoscaling;
 mod certificate_signing_request;
 mod checks;
 mod claim_checks;
+mod cluster_trust_bundle;
 mod conditions;
 mod config_map;
 mod controller_revision;
@@ -50,12 +51,13 @@ mod network_policy;
 mod node;
 mod node_annotations;
 mod node_selectors;
+mod pem;
 mod persistent_volume;
 mod persistent_volume_claim;
 mod pod;
+mod pod_certificate_request;
 mod pod_checks;
 mod pod_defaults;
-mod pod_disabled_fields;
 mod pod_disruption_budget;
 mod pod_phase;
 mod pod_warnings;
@@ -77,9 +79,11 @@ mod service_cidr;
 mod service_defaults;
 mod service_families;
 mod service_warnings;
+mod signers;
 mod size_limits;
 mod stateful_set;
 mod storage_class;
+mod storage_version_migration;
 mod strategy_options;
 mod subresources;
 mod taints;
@@ -101,6 +105,7 @@ pub use addresses::canonical_ip_error;
 pub use expressions::{
     CompileError, CompiledExpression, ExpressionCompiler, ReturnType, UsedVariables,
 };
+pub use pod_defaults::default_pod_level_resources;
 pub use pod_phase::is_pod_terminal;
 pub use resources::is_extended_resource_name;
 pub use size_limits::check_size_limits;
@@ -111,6 +116,7 @@ pub use strategy_options::{
 pub use subresources::{
     SubresourceStrategy, SubresourceUpdate, copy_field, subresource_update_for, with_members,
 };
+pub use webhooks::is_review;
 
 /// The defaulting and validation of one kind. Objects are in the storage version, defaulted by the schema, with well-formed metadata.
 pub trait RestStrategy: Send + Sync {
@@ -230,6 +236,7 @@ type Row = (&'static str, &'static str, &'static dyn RestStrategy);
 const CORE: &str = "";
 const APPS: &str = "apps";
 const ADMISSION: &str = "admissionregistration.k8s.io";
+const CERTIFICATES: &str = "certificates.k8s.io";
 const FLOWCONTROL: &str = "flowcontrol.apiserver.k8s.io";
 const NETWORKING: &str = "networking.k8s.io";
 const RBAC: &str = "rbac.authorization.k8s.io";
@@ -283,9 +290,24 @@ const TABLE: &[Row] = &[
     ("batch", "CronJob", &cron_job::CronJob),
     ("batch", "Job", &job::Job),
     (
-        "certificates.k8s.io",
+        CERTIFICATES,
         "CertificateSigningRequest",
         &certificate_signing_request::CertificateSigningRequest,
+    ),
+    (
+        CERTIFICATES,
+        "ClusterTrustBundle",
+        &cluster_trust_bundle::ClusterTrustBundle,
+    ),
+    (
+        CERTIFICATES,
+        "PodCertificateRequest",
+        &pod_certificate_request::PodCertificateRequest,
+    ),
+    (
+        "storagemigration.k8s.io",
+        "StorageVersionMigration",
+        &storage_version_migration::StorageVersionMigration,
     ),
     ("coordination.k8s.io", "Lease", &lease::Lease),
     (
@@ -328,6 +350,7 @@ const TABLE: &[Row] = &[
         &priority_class::PriorityClass,
     ),
     (RESOURCE, "DeviceClass", &devices::DeviceClass),
+    (RESOURCE, "DeviceTaintRule", &devices::DeviceTaintRule),
     (RESOURCE, "ResourceClaim", &devices::ResourceClaim),
     (
         RESOURCE,
@@ -401,6 +424,8 @@ pub fn strategy_for(group: &str, kind: &str) -> &'static dyn RestStrategy {
 
 #[cfg(test)]
 mod check;
+#[cfg(test)]
+mod version_tests;
 
 #[cfg(test)]
 mod tests {
@@ -413,7 +438,7 @@ mod tests {
 
     #[test]
     fn every_row_names_a_kind() {
-        let kinds = KindTable::builtin();
+        let kinds = KindTable::all();
         for (group, kind, _) in TABLE {
             assert!(kinds.kind(group, kind).is_some(), "{group} {kind}");
         }

@@ -8,11 +8,12 @@ mod update;
 
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp, dns_label_errors};
 use component_helpers::compute_pod_qos;
+use features::Gate;
 use serde_json::{Value, json};
 
 use super::checks::Errors;
 use super::pod_checks::{annotations, profiles};
-use super::{RestStrategy, only_new, pod_checks, pod_defaults, pod_disabled_fields, pod_warnings};
+use super::{RestStrategy, only_new, pod_checks, pod_defaults, pod_warnings};
 
 pub(super) struct Pod;
 
@@ -30,25 +31,24 @@ impl RestStrategy for Pod {
             // Admission chose the account after the defaults were set.
             pod_defaults::mirror_service_account(spec);
         }
+        pod_defaults::default_pod_level_resources(pod);
         // Who says the class gets it, as upstream has it.
         let class = match pod.text(&["status", "qosClass"]) {
             "" => compute_pod_qos(pod).as_str().to_owned(),
             stated => stated.to_owned(),
         };
         pod.set(&["status"], json!({"phase": "Pending", "qosClass": class}));
-        pod_disabled_fields::template(pod, None);
         create::set_gated_condition(pod);
         create::select_by_own_labels(pod);
         create::write_app_armor_fields(pod);
     }
 
     fn prepare_update(&self, pod: &mut Value, old: &Value) {
-        pod_disabled_fields::template(pod, Some(old));
+        keep_pod_level_resources(pod, old);
     }
 
     fn prepare_status_update(&self, pod: &mut Value, old: &Value, _now: Timestamp) {
         status::complete(pod, old);
-        pod_disabled_fields::status(pod, old);
     }
 
     fn validate_create(&self, pod: &Value, errors: &mut Errors) {
@@ -102,6 +102,15 @@ impl RestStrategy for Pod {
     }
 }
 
+/// Restores the pod-level resources that an update leaves out, as a client does that does not know them.
+pub(super) fn keep_pod_level_resources(pod: &mut Value, old: &Value) {
+    if let Some(resources) = old.field(&["spec", "resources"])
+        && features::enabled(Gate::PodLevelResourcesFixDefaulting)
+    {
+        pod.set_default(&["spec", "resources"], resources.clone());
+    }
+}
+
 /// Returns whether the pod is the mirror of a static pod, which its node runs from a file.
 pub(super) fn is_static(pod: &Value) -> bool {
     let annotation = "kubernetes.io/config.mirror";
@@ -114,18 +123,6 @@ pub(super) struct PodTemplate;
 impl RestStrategy for PodTemplate {
     fn default(&self, object: &mut Value) {
         pod_defaults::template(object, &["template"]);
-    }
-
-    fn prepare_create(&self, object: &mut Value) {
-        if let Some(template) = object.get_mut("template") {
-            pod_disabled_fields::template(template, None);
-        }
-    }
-
-    fn prepare_update(&self, object: &mut Value, old: &Value) {
-        if let Some(template) = object.get_mut("template") {
-            pod_disabled_fields::template(template, old.field(&["template"]));
-        }
     }
 
     fn validate_create(&self, object: &Value, errors: &mut Errors) {

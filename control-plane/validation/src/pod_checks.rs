@@ -7,6 +7,7 @@
 mod affinity;
 mod amounts;
 pub(super) mod annotations;
+mod certificates;
 mod claims;
 mod container;
 mod containers;

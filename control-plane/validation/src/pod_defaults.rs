@@ -4,6 +4,7 @@
 
 use api_machinery::{ObjectExt, ObjectMutExt, Quantity};
 use component_helpers::resource::{Field, Options, aggregate_containers, is_pod_level, quantities};
+use features::Gate;
 use serde_json::{Map, Value, json};
 
 use super::image_name::is_latest;
@@ -68,7 +69,7 @@ pub(super) fn pod(pod: &mut Value) {
         }
     }
     fill(spec, "enableServiceLinks", true);
-    whole_pod(pod);
+    whole_pod(pod, Moment::Decoding);
 }
 
 /// Removes the annotations that once held init containers, so that readers of a pod do not find them twice.
@@ -84,26 +85,56 @@ fn drop_old_annotations(holder: &mut Value) {
     }
 }
 
-/// Defaults the pod-level resources. Missing requests are derived from the containers' requests and the pod's limits, and huge page limits
-/// from the containers' limits.
-fn whole_pod(pod: &mut Value) {
+/// When pod-level resources get their defaults.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Moment {
+    Decoding,
+    /// After admission, which may add containers. This is the moment with `PodLevelResourcesFixDefaulting`.
+    Creation,
+}
+
+/// Defaults the pod-level resources of a new or resized pod whose containers are final, unless that was done when the pod was decoded.
+pub fn default_pod_level_resources(pod: &mut Value) {
+    whole_pod(pod, Moment::Creation);
+}
+
+/// Defaults the pod-level resources, if this is the moment. Missing requests are derived from the containers' requests and the pod's limits,
+/// and missing limits from the containers' limits.
+fn whole_pod(pod: &mut Value, moment: Moment) {
     let of = |pod: &'_ Value, list: &str| quantities(pod.field(&["spec", "resources", list]));
     let mut requests = of(pod, "requests");
     let mut limits = of(pod, "limits");
     if requests.is_empty() && limits.is_empty() {
         return;
     }
-    for (name, amount) in aggregate_containers(pod, Field::Limits, Options::default()) {
+    let is_creation = moment == Moment::Creation;
+    if is_creation != features::enabled(Gate::PodLevelResourcesFixDefaulting) {
+        return;
+    }
+    let container_limits = || aggregate_containers(pod, Field::Limits, Options::default());
+    for (name, amount) in container_limits() {
         if is_huge_pages(&name) && !requests.contains_key(&name) {
             limits.entry(name).or_insert(amount);
         }
     }
-    if !limits.is_empty() {
+    if is_creation || !limits.is_empty() {
         let shared = aggregate_containers(pod, Field::Requests, Options::default()).into_iter();
         let shared = shared.filter(|(name, _)| is_pod_level(name) && !is_huge_pages(name));
         let own = limits.clone().into_iter();
         for (name, amount) in shared.chain(own.filter(|(name, _)| is_pod_level(name))) {
             requests.entry(name).or_insert(amount);
+        }
+    }
+    for (name, sum) in container_limits() {
+        let lists = ["containers", "initContainers"].map(|list| pod.list(&["spec", list]));
+        let has_limit =
+            |container: &Value| container.field(&["resources", "limits", &name]).is_some();
+        if let Some(request) = requests.get(&name)
+            && is_creation
+            && is_pod_level(&name)
+            && lists.into_iter().flatten().all(has_limit)
+        {
+            limits.entry(name).or_insert(sum.max(*request));
         }
     }
     for (list, amounts) in [("requests", requests), ("limits", limits)] {
@@ -237,7 +268,7 @@ mod tests {
     fn pod_level_requests_are_defaulted_from_containers_and_limits() {
         let mut object = json!({"spec": {"resources": {"limits": {"cpu": "2", "memory": "1Gi"}},
             "containers": [{"name": "c", "resources": {"requests": {"cpu": "500m"}}}]}});
-        whole_pod(&mut object);
+        whole_pod(&mut object, Moment::Decoding);
         let expect = json!({"limits": {"cpu": "2", "memory": "1Gi"}, "requests": {"cpu": "500m", "memory": "1Gi"}});
         assert_eq!(object["spec"]["resources"], expect);
     }
@@ -265,5 +296,19 @@ mod tests {
                     "livenessProbe": {"httpGet": {"port": 80, "path": "/", "scheme": "HTTP"}, "periodSeconds": 3,
                         "timeoutSeconds": 1, "successThreshold": 1, "failureThreshold": 3}}]})
         );
+    }
+
+    #[test]
+    fn fixed_pod_level_defaults_come_at_creation_and_include_limits() {
+        features::set(features::current().with(Gate::PodLevelResourcesFixDefaulting, true));
+        let container = |limits: Value| json!({"name": "c", "resources": {"limits": limits}});
+        let stated = json!({"requests": {"cpu": "3"}});
+        let containers = [json!({"cpu": "1", "memory": "1Gi"}), json!({"cpu": "1"})].map(container);
+        let mut object = json!({"spec": {"resources": stated, "containers": containers}});
+        pod(&mut object);
+        assert_eq!(object["spec"]["resources"], stated);
+        default_pod_level_resources(&mut object);
+        let expect = json!({"requests": {"cpu": "3", "memory": "1Gi"}, "limits": {"cpu": "3"}});
+        assert_eq!(object["spec"]["resources"], expect);
     }
 }

@@ -2,7 +2,9 @@
 //!
 //! Upstream: `pkg/registry/apps/replicaset`.
 
+use api_machinery::versions::since;
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt};
+use features::KubernetesVersion;
 use serde_json::{Map, Value, json};
 
 use super::checks::{Errors, not_negative};
@@ -32,11 +34,6 @@ impl RestStrategy for ReplicaSet {
 
     fn prepare_create(&self, object: &mut Value) {
         object.set(&["status"], json!({"replicas": 0}));
-        workload::prepare_template(object, None);
-    }
-
-    fn prepare_update(&self, object: &mut Value, old: &Value) {
-        workload::prepare_template(object, Some(old));
     }
 
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
@@ -99,11 +96,6 @@ impl RestStrategy for ReplicationController {
 
     fn prepare_create(&self, object: &mut Value) {
         object.set(&["status"], json!({"replicas": 0}));
-        workload::prepare_template(object, None);
-    }
-
-    fn prepare_update(&self, object: &mut Value, old: &Value) {
-        workload::prepare_template(object, Some(old));
     }
 
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
@@ -120,8 +112,9 @@ impl RestStrategy for ReplicationController {
     }
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
-        // Upstream warns of what the template was before a change, not of what it is.
+        // Earlier versions warn of what the template was before a change, not of what it is.
         let before = old.and_then(|old| old.field(&["spec", "template"]));
+        let before = before.filter(|_| !since(KubernetesVersion::V1_37));
         match before.filter(|_| old.is_some_and(|old| old.generation() != object.generation())) {
             Some(before) => pod_warnings::template(before, &FieldPath::root("spec.template")),
             None => workload::warnings(object, old),

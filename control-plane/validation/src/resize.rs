@@ -2,13 +2,13 @@
 //!
 //! Upstream: `pkg/apis/core/validation/validation.go`.
 
-use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt};
+use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp};
 use component_helpers::compute_pod_qos;
 use serde_json::Value;
 
 use super::checks::Errors;
 use super::subresources::SubresourceStrategy;
-use super::{only_new, pod, pod_checks};
+use super::{default_pod_level_resources, only_new, pod, pod_checks};
 
 /// The resources that a node can resize while a container runs.
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
@@ -17,6 +17,11 @@ const LISTS: [&str; 2] = ["requests", "limits"];
 pub(super) struct Resize;
 
 impl SubresourceStrategy for Resize {
+    fn prepare(&self, pod: &mut Value, old: &Value, _now: Timestamp) {
+        pod::keep_pod_level_resources(pod, old);
+        default_pod_level_resources(pod);
+    }
+
     fn validate(&self, pod: &Value, old: &Value, errors: &mut Errors) {
         let never = match old.text(&["spec", "os", "name"]) {
             _ if pod::is_static(old) => "static pods cannot be resized",

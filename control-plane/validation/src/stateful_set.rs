@@ -5,6 +5,7 @@
 use api_machinery::{
     FieldError, FieldPath, ObjectExt, ObjectMutExt, as_internal, dns_label_errors,
 };
+use features::Gate;
 use serde_json::{Map, Value, json};
 
 use super::checks::{Errors, invalid_each, not_negative};
@@ -38,8 +39,6 @@ const PARTS: [&str; 4] = [
     "updatedReplicas",
     "availableReplicas",
 ];
-/// The path of `maxUnavailable`, whose feature is disabled by default.
-const MAX_UNAVAILABLE: [&str; 4] = ["spec", "updateStrategy", "rollingUpdate", "maxUnavailable"];
 
 pub(super) struct StatefulSet;
 
@@ -65,15 +64,6 @@ impl RestStrategy for StatefulSet {
 
     fn prepare_create(&self, object: &mut Value) {
         object.set(&["status"], json!({"replicas": 0, "availableReplicas": 0}));
-        object.remove_field(&MAX_UNAVAILABLE);
-        workload::prepare_template(object, None);
-    }
-
-    fn prepare_update(&self, object: &mut Value, old: &Value) {
-        if old.field(&MAX_UNAVAILABLE).is_none() {
-            object.remove_field(&MAX_UNAVAILABLE);
-        }
-        workload::prepare_template(object, Some(old));
     }
 
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
@@ -159,6 +149,9 @@ fn update_strategy(spec: &mut Value) {
         && let Some(rolling) = get_mut(strategy, &["rollingUpdate"])
     {
         fill(rolling, "partition", 0);
+        if features::enabled(Gate::MaxUnavailableStatefulSet) {
+            fill(rolling, "maxUnavailable", 1);
+        }
     }
 }
 
@@ -319,14 +312,13 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_disabled_features_are_dropped_unless_already_set() {
-        let strategy = json!({"rollingUpdate": {"maxUnavailable": 2}});
-        let mut object = stored(&StatefulSet, set(json!({"updateStrategy": strategy})));
-        assert_eq!(object.field(&MAX_UNAVAILABLE), None);
-        object.set(&MAX_UNAVAILABLE, 2);
-        let old = object.clone();
-        StatefulSet.prepare_update(&mut object, &old);
-        assert_eq!(object.number(&MAX_UNAVAILABLE), Some(2));
+    fn max_unavailable_has_a_default_only_with_its_gate() {
+        for (is_on, expected) in [(false, None), (true, Some(1))] {
+            features::set(features::current().with(Gate::MaxUnavailableStatefulSet, is_on));
+            let object = stored(&StatefulSet, set(json!({})));
+            let path = ["spec", "updateStrategy", "rollingUpdate", "maxUnavailable"];
+            assert_eq!(object.number(&path), expected);
+        }
     }
 
     #[test]

@@ -235,6 +235,20 @@ const TABLE: &[(&str, &str, StrategyOptions)] = &[
             ..PLAIN
         },
     ),
+    // The strategy checks the name, which depends on the signer.
+    (
+        "certificates.k8s.io",
+        "clustertrustbundles",
+        StrategyOptions {
+            names: NameFormat::PathSegment,
+            ..CONDITIONAL
+        },
+    ),
+    (
+        "certificates.k8s.io",
+        "podcertificaterequests",
+        STATUS_ONLY_CONDITIONAL,
+    ),
     (
         "coordination.k8s.io",
         "leases",
@@ -297,6 +311,14 @@ const TABLE: &[(&str, &str, StrategyOptions)] = &[
     ),
     (
         "resource.k8s.io",
+        "devicetaintrules",
+        StrategyOptions {
+            returns_deleted: true,
+            ..STATUS_ONLY
+        },
+    ),
+    (
+        "resource.k8s.io",
         "resourceclaims",
         StrategyOptions {
             returns_deleted: true,
@@ -333,6 +355,11 @@ const TABLE: &[(&str, &str, StrategyOptions)] = &[
         },
     ),
     ("storage.k8s.io", "volumeattributesclasses", RETURNED),
+    (
+        "storagemigration.k8s.io",
+        "storageversionmigrations",
+        STATUS_ONLY_CONDITIONAL,
+    ),
 ];
 
 /// The strategy options of custom resources.

@@ -2,7 +2,9 @@
 //!
 //! Upstream: `pkg/registry/storage/volumeattachment`.
 
+use api_machinery::versions::since;
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt};
+use features::KubernetesVersion;
 use serde_json::{Value, json};
 
 use super::RestStrategy;
@@ -93,8 +95,13 @@ fn status(object: &Value, errors: &mut Errors) {
         };
         let path = path.child(field);
         if error.text(&["message"]).len() > MESSAGE_BYTES {
-            // Upstream reports the other limit.
-            errors.push(FieldError::too_long(&path.child("message"), METADATA_BYTES));
+            // Earlier versions report the other limit.
+            let limit = if since(KubernetesVersion::V1_37) {
+                MESSAGE_BYTES
+            } else {
+                METADATA_BYTES
+            };
+            errors.push(FieldError::too_long(&path.child("message"), limit));
         }
         if let Some(code) = error.number(&["errorCode"]).filter(|code| *code < 0) {
             let detail = "must be between 0 and 2147483647, inclusive";

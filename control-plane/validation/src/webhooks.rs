@@ -7,6 +7,7 @@ use std::collections::HashSet;
 use api_machinery::{
     FieldError, FieldPath, ObjectExt, dns_1035_label_errors, dns_subdomain_errors,
 };
+use features::Gate;
 use serde_json::{Map, Value};
 
 use super::RestStrategy;
@@ -21,6 +22,21 @@ use crate::expressions::ExpressionCompiler;
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const NO_SIDE_EFFECTS: [&str; 2] = ["None", "NoneOnDryRun"];
 const SIDE_EFFECTS: [&str; 4] = ["None", "NoneOnDryRun", "Some", "Unknown"];
+
+/// The reviews of tokens and permissions, by group and resource. A broken policy or webhook for them would lock everybody out.
+const REVIEWS: [(&str, &str); 6] = [
+    ("authentication.k8s.io", "selfsubjectreviews"),
+    ("authentication.k8s.io", "tokenreviews"),
+    ("authorization.k8s.io", "localsubjectaccessreviews"),
+    ("authorization.k8s.io", "selfsubjectaccessreviews"),
+    ("authorization.k8s.io", "selfsubjectrulesreviews"),
+    ("authorization.k8s.io", "subjectaccessreviews"),
+];
+
+/// Returns whether the resource is a review of tokens or permissions, which admission policies and webhooks skip.
+pub fn is_review(group: &str, resource: &str) -> bool {
+    REVIEWS.contains(&(group, resource))
+}
 
 /// The REST strategy of validating and mutating webhook configurations.
 pub(super) struct Webhooks {
@@ -38,6 +54,26 @@ struct Grandfathered {
 }
 
 impl RestStrategy for Webhooks {
+    fn warnings(&self, object: &Value, _: Option<&Value>) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if !features::enabled(Gate::ExcludeAdmissionWebhookVirtualResources) {
+            return warnings;
+        }
+        for (i, webhook) in object.list(&["webhooks"]).iter().enumerate() {
+            for (j, rule) in webhook.list(&["rules"]).iter().enumerate() {
+                let has =
+                    |list: &str, name: &str| rule.list(&[list]).iter().any(|item| item == name);
+                let named = REVIEWS.iter().filter(|(group, resource)| {
+                    has("resources", resource) && (has("apiGroups", group) || has("apiGroups", "*"))
+                });
+                warnings.extend(named.map(|(group, resource)| {
+                    format!("webhooks[{i}].rules[{j}]: requests for {resource}.{group} are not sent to admission webhooks")
+                }));
+            }
+        }
+        warnings
+    }
+
     fn default(&self, object: &mut Value) {
         for webhook in each(object, "webhooks") {
             fill(webhook, "failurePolicy", "Fail");

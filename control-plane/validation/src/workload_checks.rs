@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 
 use super::checks::{Errors, label_selector, not_negative};
 use super::immutable::immutable_field;
-use super::{pod_checks, pod_disabled_fields, pod_warnings};
+use super::{pod_checks, pod_warnings};
 
 /// The internal type (a map of strings) as which upstream shows labels and selectors.
 const LABELS: &str = "{}s";
@@ -98,14 +98,6 @@ pub(super) fn template(
         let detail = format!("activeDeadlineSeconds in {kind} is not Supported");
         let path = path.child("activeDeadlineSeconds");
         errors.push(FieldError::forbidden(&path, detail));
-    }
-}
-
-/// Drops the fields of disabled features from a workload's pod template.
-pub(super) fn prepare_template(object: &mut Value, old: Option<&Value>) {
-    const TEMPLATE: [&str; 2] = ["spec", "template"];
-    if let Some(template) = super::values::get_mut(object, &TEMPLATE) {
-        pod_disabled_fields::template(template, old.and_then(|old| old.field(&TEMPLATE)));
     }
 }
 

@@ -2,8 +2,10 @@
 //!
 //! Upstream: `pkg/apis/core/v1/helper/qos`.
 
+use features::Gate;
+
 use crate::Quantity;
-use crate::resource::{Field, PodView, ResourceList};
+use crate::resource::{Field, PodView, ResourceList, is_pod_level};
 
 /// The resources that decide the class.
 const QOS_RESOURCES: [&str; 2] = ["cpu", "memory"];
@@ -62,13 +64,21 @@ fn sums(pod: &impl PodView, field: Field) -> ([Quantity; 2], bool) {
             }
         }
     };
-    match pod.pod_level(field) {
+    match pod.pod_level(field).filter(|_| pod_level_decides(pod)) {
         Some(list) => count(list),
         None => pod
             .containers(field)
             .for_each(|container| count(container.list)),
     }
     (sums, complete)
+}
+
+/// Returns whether `spec.resources` decides the class of a pod that has it. Without the gate it does so even if it is empty.
+fn pod_level_decides(pod: &impl PodView) -> bool {
+    let lists = [Field::Requests, Field::Limits].map(|field| pod.pod_level(field));
+    let mut names = lists.iter().flatten().flat_map(|list| list.keys());
+    names.any(|name| is_pod_level(name))
+        || !features::enabled(Gate::PodLevelResourcesFixKubeletQOSClass)
 }
 
 #[cfg(test)]
@@ -97,5 +107,16 @@ mod tests {
         assert_eq!(pod_qos(&pod), QosClass::BestEffort);
         pod["status"] = json!({"qosClass": "Burstable"});
         assert_eq!(pod_qos(&pod), QosClass::Burstable);
+    }
+
+    #[test]
+    fn empty_pod_level_resources_decide_the_class_only_without_the_fix() {
+        let pod = json!({"spec": {"resources": {}, "containers": [{"resources": {"requests": {"cpu": "1"}}}]}});
+        for (is_fixed, expected) in [(false, "BestEffort"), (true, "Burstable")] {
+            features::set(
+                features::current().with(Gate::PodLevelResourcesFixKubeletQOSClass, is_fixed),
+            );
+            assert_eq!(compute_pod_qos(&pod).as_str(), expected);
+        }
     }
 }

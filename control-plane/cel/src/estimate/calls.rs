@@ -202,6 +202,7 @@ impl Call<'_, '_, '_> {
                 self.size(0) * (self.element_size().scaled(READ) + ONE)
             }
             Some(Type::List(_)) => self.size(0),
+            _ if self.function.name == "includes" => self.size(0),
             _ => self.size(0).scaled(READ),
         }
     }

@@ -35,6 +35,12 @@ pub(super) const ROWS: &[Row] = &[
             "list(duration).(): duration",
         ],
     ),
+    (
+        "includes",
+        CostRule::Elements,
+        includes,
+        &["dyn.(dyn): bool"],
+    ),
     ("max", CostRule::Elements, max, EXTREMES),
     ("min", CostRule::Elements, min, EXTREMES),
     (
@@ -150,6 +156,18 @@ fn position<'v>(
         }
     }
     Ok(Value::Int(-1))
+}
+
+/// Returns whether a list holds a value. Any other receiver counts as a list of one.
+fn includes<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
+    match arguments {
+        [Value::List(list), value] => {
+            let index = position(list, value, 0..list.len(), tracker)?;
+            Ok(Value::Bool(!matches!(index, Value::Int(-1))))
+        }
+        [single, value] => Ok(Value::Bool(equal(single, value, tracker)?)),
+        _ => Err(Error::no_such_overload()),
+    }
 }
 
 fn index_of<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {

@@ -2,7 +2,9 @@
 
 use std::collections::HashSet;
 
+use api_machinery::versions::since;
 use api_machinery::{FieldError, FieldPath, ObjectExt, Quantity};
+use features::KubernetesVersion;
 use serde_json::Value;
 
 use crate::checks::Errors;
@@ -99,6 +101,24 @@ fn options(
     }
 }
 
+/// Checks that the amounts of a range are not negative and fit 64 bits, and that its step is not zero.
+fn has_countable_bounds(range: &Value, path: &FieldPath<'_>, errors: &mut Errors) -> bool {
+    let before = errors.len();
+    let most = Quantity::parse(&i64::MAX.to_string()).expect("an integer is a quantity");
+    for field in ["min", "max", "step"] {
+        let (amount, detail) = match amount(range, field) {
+            Some(step) if field == "step" && step.sign() <= 0 => {
+                (step, "must be greater than zero".to_owned())
+            }
+            Some(bound) if bound.sign() < 0 => (bound, "must not be negative".to_owned()),
+            Some(bound) if bound > most => (bound, format!("must not be greater than {most}")),
+            _ => continue,
+        };
+        reject(&path.child(field), amount, detail, errors);
+    }
+    errors.len() == before
+}
+
 fn range(
     range: &Value,
     default: Quantity,
@@ -112,6 +132,9 @@ fn range(
         errors.push(FieldError::required(&min_path, detail));
         return;
     };
+    if since(KubernetesVersion::V1_37) && !has_countable_bounds(range, path, errors) {
+        return;
+    }
     let max = amount(range, "max");
     let mut check = |is_wrong: bool, path: &FieldPath<'_>, amount: Quantity, detail: String| {
         if is_wrong {

@@ -1,6 +1,6 @@
 //! Validation of one device in a ResourceSlice.
 
-use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt};
+use api_machinery::{FieldError, FieldPath, ObjectExt};
 use serde_json::Value;
 
 use super::attributes::{LISTS, attribute};
@@ -12,7 +12,6 @@ use super::{by, each, each_once, flag};
 use crate::checks::Errors;
 use crate::names;
 use crate::node_selectors::node_selector;
-use crate::values::{each as each_mut, get_mut};
 
 /// The maximum number of attributes and capacities of one device, together.
 const PROPERTIES_LIMIT: usize = 32;
@@ -20,30 +19,6 @@ const ATTRIBUTE_VALUES_LIMIT: usize = 48;
 const TAINTS_LIMIT: usize = 16;
 const CONSUMED_SETS_LIMIT: usize = 2;
 const COUNTERS_LIMIT: usize = 32;
-const MAPPINGS: &str = "nodeAllocatableResourceMappings";
-
-/// Drops the fields of disabled features, unless the old slice already uses them.
-pub(super) fn drop_unused_features(object: &mut Value, old: &Value) {
-    let devices = || old.list(&["spec", "devices"]).iter();
-    let has_list = |attribute: &Value| LISTS.iter().any(|list| attribute.field(&[list]).is_some());
-    let attributes = devices().filter_map(|device| device.map(&["attributes"]));
-    let with_lists = attributes.flat_map(|map| map.values()).any(has_list);
-    let with_mappings = devices().any(|device| device.field(&[MAPPINGS]).is_some());
-    let Some(spec) = get_mut(object, &["spec"]) else {
-        return;
-    };
-    for device in each_mut(spec, "devices") {
-        if !with_mappings {
-            device.remove_field(&[MAPPINGS]);
-        }
-        let attributes = get_mut(device, &["attributes"]).and_then(Value::as_object_mut);
-        for (_, attribute) in attributes.filter(|_| !with_lists).into_iter().flatten() {
-            for list in LISTS {
-                attribute.remove_field(&[list]);
-            }
-        }
-    }
-}
 
 /// Validates one device of a slice. `own_nodes` means that each device of the slice must say from which nodes it can be used.
 pub(super) fn device(

@@ -1,6 +1,8 @@
 //! Validation of the names of pools, attributes and capacities.
 
+use api_machinery::versions::since;
 use api_machinery::{FieldError, FieldPath};
+use features::KubernetesVersion;
 
 use crate::checks::Errors;
 use crate::names;
@@ -43,7 +45,13 @@ pub(super) fn attribute(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
                 name => identifier(name, path, errors),
             }
         }
-        // Upstream lets these through.
+        _ if since(KubernetesVersion::V1_37) => {
+            errors.push(FieldError::invalid(
+                path,
+                name,
+                "must not contain more than one slash",
+            ));
+        }
         _ => {}
     }
 }

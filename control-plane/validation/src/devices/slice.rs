@@ -5,7 +5,7 @@ use api_machinery::{
 };
 use serde_json::{Value, json};
 
-use super::device::{counters, device, drop_unused_features};
+use super::device::{counters, device};
 use super::{by, each_once, flag};
 use crate::RestStrategy;
 use crate::checks::Errors;
@@ -29,14 +29,6 @@ impl RestStrategy for ResourceSlice {
         for taint in taints {
             fill(taint, "timeAdded", format_time(Timestamp::now()));
         }
-    }
-
-    fn prepare_create(&self, object: &mut Value) {
-        drop_unused_features(object, &Value::Null);
-    }
-
-    fn prepare_update(&self, object: &mut Value, old: &Value) {
-        drop_unused_features(object, old);
     }
 
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
@@ -257,13 +249,10 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_disabled_features_are_dropped_from_slices() {
-        let device = json!({"name": "a", "attributes": {"x": {"ints": [1]}, "y": {"int": 1}}, "nodeAllocatableResourceMappings": {},
-            "taints": [{"key": "k", "effect": "None"}]});
+    fn taints_get_the_time_at_which_they_are_added() {
+        let device = json!({"name": "a", "taints": [{"key": "k", "effect": "None"}]});
         let slice = stored(&ResourceSlice, slice(json!({"devices": [device]})));
         let device = &slice["spec"]["devices"][0];
-        assert_eq!(device["attributes"], json!({"x": {}, "y": {"int": 1}}));
-        assert_eq!(device.get("nodeAllocatableResourceMappings"), None);
         assert!(device["taints"][0]["timeAdded"].is_string());
     }
 }

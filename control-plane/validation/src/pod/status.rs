@@ -6,7 +6,9 @@ mod devices;
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
 
+use api_machinery::versions::since;
 use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, as_internal};
+use features::KubernetesVersion;
 use serde_json::{Value, json};
 
 use crate::addresses::{ip_warning, legacy_ip, parse_ip};
@@ -17,13 +19,21 @@ use crate::values::{each, set};
 /// Types of conditions that are older than the rule for their names.
 const OLD_CONDITIONS: [&str; 3] = ["PodScheduled", "Ready", "Initialized"];
 const GENERATION: &str = "observedGeneration";
+/// The fields about devices, which a client that does not know them leaves out.
+const CLAIM_STATUSES: [&str; 3] = [
+    "resourceClaimStatuses",
+    "extendedResourceClaimStatus",
+    "nodeAllocatableResourceClaimStatuses",
+];
 const NEGATIVE: &str = "must be a non-negative integer";
 
 /// Fills in the status fields that node agents may omit, such as `qosClass` and the observed generations, from the old status.
 pub(super) fn complete(pod: &mut Value, old: &Value) {
     addresses(pod);
-    for field in ["qosClass", GENERATION] {
-        if let Some(value) = old.field(&["status", field]) {
+    for field in ["qosClass", GENERATION].into_iter().chain(CLAIM_STATUSES) {
+        if let Some(value) = old.field(&["status", field])
+            && (!CLAIM_STATUSES.contains(&field) || since(KubernetesVersion::V1_37))
+        {
             pod.set_default(&["status", field], value.clone());
         }
     }

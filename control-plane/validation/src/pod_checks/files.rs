@@ -1,11 +1,11 @@
-//! Validation of the volumes whose files the node writes: keys of ConfigMaps and Secrets, the downward API, and tokens.
+//! Validation of the volumes whose files the node writes: keys of ConfigMaps and Secrets, the downward API, tokens and certificates.
 
 use std::collections::HashSet;
 
 use api_machinery::{FieldError, FieldPath, ObjectExt};
 use serde_json::Value;
 
-use super::downward;
+use super::{certificates, downward};
 use crate::checks::Errors;
 use crate::volume_sources::no_climbing;
 
@@ -125,10 +125,45 @@ pub(super) fn projected(source: &Value, path: &FieldPath<'_>, errors: &mut Error
             let token_path = source_path.child("serviceAccountToken");
             self::token(token, &token_path, path, errors);
         }
+        certificate_sources(source, &source_path, &mut paths, path, errors);
         let sources = source.as_object().into_iter().flatten();
         if sources.filter(|(_, value)| !value.is_null()).count() > 1 {
             let detail = "may not specify more than 1 volume type per source";
             errors.push(FieldError::forbidden(&source_path, detail));
+        }
+    }
+}
+
+/// Validates the trust bundle or pod certificate of a projected source, and adds its files to the `paths` of the volume.
+fn certificate_sources<'s>(
+    source: &'s Value,
+    path: &FieldPath<'_>,
+    paths: &mut HashSet<&'s str>,
+    volume: &FieldPath<'_>,
+    errors: &mut Errors,
+) {
+    let mut has_file =
+        |source: &'s Value, field: &str, path: &FieldPath<'_>, errors: &mut Errors| {
+            let name = source.text(&[field]);
+            not_reserved(name, &path.child(field), errors);
+            unique(name, name, paths, volume, errors);
+            !name.is_empty()
+        };
+    if let Some(bundle) = source.field(&["clusterTrustBundle"]) {
+        let path = path.child("clusterTrustBundle");
+        certificates::trust_bundle(bundle, &path, errors);
+        if !has_file(bundle, "path", &path, errors) {
+            errors.push(FieldError::required(&path.child("path"), ""));
+        }
+    }
+    if let Some(certificate) = source.field(&["podCertificate"]) {
+        let path = path.child("podCertificate");
+        certificates::pod_certificate(certificate, &path, errors);
+        let fields = ["credentialBundlePath", "keyPath", "certificateChainPath"];
+        if fields.map(|field| has_file(certificate, field, &path, errors)) == [false; 3] {
+            let why =
+                "specify at least one of credentialBundlePath, keyPath, and certificateChainPath";
+            errors.push(FieldError::required(&path, why));
         }
     }
 }

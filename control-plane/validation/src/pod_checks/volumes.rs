@@ -2,7 +2,9 @@
 
 use std::collections::{HashMap, HashSet};
 
+use api_machinery::versions::since;
 use api_machinery::{FieldError, FieldPath, ObjectExt, dns_subdomain_errors, go_quote};
+use features::KubernetesVersion;
 use serde_json::Value;
 
 use super::container::pull_policy;
@@ -163,8 +165,8 @@ fn one(
         "projected" => files::projected(source, &path, errors),
         "ephemeral" => ephemeral(pod_context, volume, source, volume_path, errors),
         "image" => {
-            // In a template it may be missing: who makes the pods fills it in.
-            if pod_context.is_pod {
+            // Earlier versions accept a template without it.
+            if pod_context.is_pod || since(KubernetesVersion::V1_37) {
                 required("reference");
             }
             pull_policy(source, "pullPolicy", &path, errors);

@@ -3,7 +3,9 @@
 
 use std::collections::HashMap;
 
+use api_machinery::versions::since;
 use api_machinery::{FieldError, FieldPath, ObjectExt};
+use features::KubernetesVersion;
 use serde_json::Value;
 
 use crate::checks::Errors;
@@ -100,14 +102,24 @@ pub(super) fn users(pod: &Value, status: &Value, path: &FieldPath<'_>, errors: &
                 ));
                 continue;
             }
-            for id in ["uid", "gid"] {
-                identity(user.number(&[id]), &path.child(id), errors);
-            }
+            reported_uid(user.number(&["uid"]), &path.child("uid"), errors);
+            identity(user.number(&["gid"]), &path.child("gid"), errors);
             let groups = path.child("supplementalGroups");
             for (j, group) in user.list(&["supplementalGroups"]).iter().enumerate() {
                 identity(group.as_i64(), &groups.index(j), errors);
             }
         }
+    }
+}
+
+/// Validates the user ID that a container runs with. An image may name a larger one than a pod's spec may.
+fn reported_uid(uid: Option<i64>, path: &FieldPath<'_>, errors: &mut Errors) {
+    if !since(KubernetesVersion::V1_37) {
+        return identity(uid, path, errors);
+    }
+    if let Some(uid) = uid.filter(|uid| u32::try_from(*uid).is_err()) {
+        let detail = "must be between 0 and 4294967295, inclusive";
+        errors.push(FieldError::invalid(path, uid, detail));
     }
 }
 

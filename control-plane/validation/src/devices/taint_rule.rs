@@ -1,0 +1,119 @@
+//! Defaulting and validation of DeviceTaintRules, with which an administrator taints the devices of any driver.
+//!
+//! Upstream: `pkg/registry/resource/devicetaintrule`.
+
+use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp, format_time};
+use serde_json::Value;
+
+use super::taints::taint;
+use crate::checks::Errors;
+use crate::values::{fill, get_mut};
+use crate::{RestStrategy, conditions, names};
+
+const CONDITIONS_LIMIT: usize = 8;
+const TIME_ADDED: [&str; 3] = ["spec", "taint", "timeAdded"];
+
+pub(crate) struct DeviceTaintRule;
+
+impl RestStrategy for DeviceTaintRule {
+    fn default(&self, object: &mut Value) {
+        if let Some(taint) = get_mut(object, &["spec", "taint"]) {
+            fill(taint, "timeAdded", format_time(Timestamp::now()));
+        }
+    }
+
+    /// Restarts the time of a taint whose effect changes, because tolerations count from it.
+    fn prepare_update(&self, object: &mut Value, old: &Value) {
+        let is_same = |path: &[&str]| object.field(path) == old.field(path);
+        if is_same(&TIME_ADDED) && !is_same(&["spec", "taint", "effect"]) {
+            object.set(&TIME_ADDED, format_time(Timestamp::now()));
+        }
+    }
+
+    fn validate_create(&self, object: &Value, errors: &mut Errors) {
+        let path = FieldPath::root("spec.deviceSelector");
+        let selected = |field: &str| object.field(&["spec", "deviceSelector", field])?.as_str();
+        if let Some(driver) = selected("driver") {
+            names::driver(driver, &path.child("driver"), errors);
+        }
+        if let Some(pool) = selected("pool") {
+            super::names::pool(pool, &path.child("pool"), errors);
+        }
+        if let Some(device) = selected("device") {
+            names::label(device, &path.child("device"), errors);
+        }
+        taint(
+            &object["spec"]["taint"],
+            &FieldPath::root("spec.taint"),
+            errors,
+        );
+    }
+
+    fn validate_status_update(&self, object: &Value, _: &Value, errors: &mut Errors) {
+        let (list, path) = (
+            object.list(&["status", "conditions"]),
+            FieldPath::root("status.conditions"),
+        );
+        conditions::check(list, &path, errors);
+        if list.len() > CONDITIONS_LIMIT {
+            errors.push(FieldError::too_many(&path, list.len(), CONDITIONS_LIMIT));
+        }
+    }
+
+    fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
+        let selects_all = |rule: &Value| {
+            rule.map(&["spec", "deviceSelector"])
+                .is_some_and(|terms| terms.is_empty())
+        };
+        if !selects_all(object) || old.is_some_and(selects_all) {
+            return Vec::new();
+        }
+        vec!["spec.deviceSelector: an empty selector matches every device of every driver in the cluster".to_owned()]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::check::created;
+
+    const LONG_AGO: &str = "2020-01-01T00:00:00Z";
+
+    fn rule(selector: Value, effect: &str) -> Value {
+        json!({"spec": {"deviceSelector": selector, "taint": {"key": "k", "effect": effect, "timeAdded": LONG_AGO}}})
+    }
+
+    #[test]
+    fn selector_and_taint_of_a_rule_are_validated() {
+        for (selector, effect, expected) in [
+            (
+                json!({"driver": "a.io", "pool": "a/b", "device": "c"}),
+                "NoExecute",
+                "",
+            ),
+            (json!({"driver": ""}), "None", "spec.deviceSelector.driver"),
+            (
+                json!({"device": "a.b"}),
+                "None",
+                "spec.deviceSelector.device",
+            ),
+            (json!(null), "PreferNoSchedule", "spec.taint.effect"),
+        ] {
+            let errors = created(&DeviceTaintRule, rule(selector, effect)).concat();
+            assert_eq!(errors.split(':').next(), Some(expected), "{errors}");
+        }
+        let of_all = rule(json!({}), "NoExecute");
+        assert_eq!(DeviceTaintRule.warnings(&of_all, None).len(), 1);
+    }
+
+    #[test]
+    fn new_effect_restarts_the_time_of_the_taint() {
+        for (effect, is_kept) in [("NoSchedule", true), ("NoExecute", false)] {
+            let mut new = rule(json!(null), effect);
+            DeviceTaintRule.prepare_update(&mut new, &rule(json!(null), "NoSchedule"));
+            assert_eq!(new.text(&TIME_ADDED) == LONG_AGO, is_kept);
+        }
+    }
+}

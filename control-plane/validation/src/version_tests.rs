@@ -1,0 +1,171 @@
+//! Tests of the validation that differs between the versions of Kubernetes.
+
+use api_machinery::{FieldErrors, ObjectExt, Timestamp};
+use features::{Features, KubernetesVersion};
+use serde_json::{Value, json};
+
+use crate::check::{created, stored, updated};
+use crate::{RestStrategy, strategy_for};
+
+/// Asserts that the messages of `produce` contain the first text in 1.36 and the second in 1.37. An empty text stands for no messages.
+#[track_caller]
+fn check(produce: impl Fn() -> Vec<String>, expected: [&str; 2]) {
+    for (version, expected) in [KubernetesVersion::V1_36, KubernetesVersion::V1_37]
+        .into_iter()
+        .zip(expected)
+    {
+        features::set(Features::of(version));
+        let found = produce().join("\n");
+        assert!(
+            found.contains(expected) && found.is_empty() == expected.is_empty(),
+            "{version}: {found}"
+        );
+    }
+}
+
+fn status_errors(strategy: &dyn RestStrategy, object: &Value) -> Vec<String> {
+    let mut errors = FieldErrors::new();
+    strategy.validate_status_update(object, object, &mut errors);
+    errors.iter().map(ToString::to_string).collect()
+}
+
+fn pod(container: Value) -> Value {
+    let mut pod =
+        json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    json_patch::merge(&mut pod["spec"]["containers"][0], &container);
+    pod
+}
+
+#[test]
+fn image_volume_of_a_template_needs_a_reference() {
+    let mut spec = pod(json!({}))["spec"].take();
+    spec["volumes"] = json!([{"name": "v", "image": {}}]);
+    let errors = || {
+        created(
+            strategy_for("", "PodTemplate"),
+            json!({"template": {"spec": spec}}),
+        )
+    };
+    check(errors, ["", "image.reference: Required value"]);
+}
+
+#[test]
+fn status_of_a_pod_may_name_a_large_uid() {
+    let mut pod = pod(json!({}));
+    pod["status"] = json!({"containerStatuses": [{"name": "c", "user": {"linux": {"uid": u32::MAX, "gid": 0}}}]});
+    check(
+        || status_errors(strategy_for("", "Pod"), &pod),
+        ["must be between 0 and 2147483647", ""],
+    );
+}
+
+#[test]
+fn status_update_that_omits_the_claims_of_a_pod_keeps_them() {
+    let old = json!({"status": {"resourceClaimStatuses": [{"name": "kept"}]}});
+    let claims = || {
+        let mut pod = json!({"status": {}});
+        strategy_for("", "Pod").prepare_status_update(&mut pod, &old, Timestamp::UNIX_EPOCH);
+        let claims = pod.list(&["status", "resourceClaimStatuses"]).iter();
+        claims.map(Value::to_string).collect()
+    };
+    check(claims, ["", "kept"]);
+}
+
+#[test]
+fn stored_pod_with_sys_admin_and_no_escalation_can_be_updated_but_not_created() {
+    let context =
+        json!({"allowPrivilegeEscalation": false, "capabilities": {"add": ["CAP_SYS_ADMIN"]}});
+    let (strategy, pod) = (
+        strategy_for("", "Pod"),
+        pod(json!({"securityContext": context})),
+    );
+    assert_eq!(created(strategy, pod.clone()).len(), 1);
+    let (old, mut errors) = (stored(strategy, pod), FieldErrors::new());
+    let mut new = old.clone();
+    new["spec"]["containers"][0]["image"] = "newer".into();
+    strategy.ratchet_update(&new, &old, &mut errors);
+    assert!(errors.is_empty(), "{errors:?}");
+}
+
+#[test]
+fn autoscaler_may_scale_to_zero() {
+    let metric = json!({"type": "External", "external": {"metric": {"name": "m"}, "target": {"type": "Value", "value": "1"}}});
+    let spec = json!({"minReplicas": 0, "maxReplicas": 1, "metrics": [metric],
+        "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"}});
+    let errors = || {
+        created(
+            strategy_for("autoscaling", "HorizontalPodAutoscaler"),
+            json!({"spec": spec}),
+        )
+    };
+    check(errors, ["must be greater than or equal to 1", ""]);
+}
+
+#[test]
+fn errors_of_storage_kinds_name_the_right_field_and_limit() {
+    let driver = |attach: bool| json!({"spec": {"attachRequired": attach}});
+    let errors = || {
+        updated(
+            strategy_for("storage.k8s.io", "CSIDriver"),
+            driver(false),
+            &driver(true),
+        )
+    };
+    check(errors, ["spec.attachedRequired", "spec.attachRequired"]);
+    let attachment = json!({"status": {"attachError": {"message": "x".repeat(1025)}}});
+    let errors = || {
+        status_errors(
+            strategy_for("storage.k8s.io", "VolumeAttachment"),
+            &attachment,
+        )
+    };
+    check(errors, ["more than 262144 bytes", "more than 1024 bytes"]);
+}
+
+#[test]
+fn devices_need_countable_ranges_and_names_with_one_slash() {
+    let errors = |device: &Value| {
+        let spec = json!({"driver": "a.io", "nodeName": "n", "pool": {"name": "p", "resourceSliceCount": 1}, "devices": [device]});
+        created(
+            strategy_for("resource.k8s.io", "ResourceSlice"),
+            json!({"spec": spec}),
+        )
+    };
+    let capacity =
+        json!({"value": "8", "requestPolicy": {"default": "1", "validRange": {"min": "-1"}}});
+    let device =
+        json!({"name": "d", "allowMultipleAllocations": true, "capacity": {"c": capacity}});
+    check(|| errors(&device), ["", "must not be negative"]);
+    let device = json!({"name": "d", "attributes": {"a.io/b/c": {"int": 1}}});
+    check(
+        || errors(&device),
+        ["", "must not contain more than one slash"],
+    );
+}
+
+#[test]
+fn warnings_of_a_replication_controller_describe_its_new_template() {
+    let controller = |generation: i64, selector: Value| json!({"metadata": {"generation": generation}, "spec": {"template": {"spec": {"nodeSelector": selector}}}});
+    let old = controller(1, json!({"beta.kubernetes.io/os": "linux"}));
+    let warnings = || {
+        strategy_for("", "ReplicationController").warnings(&controller(2, json!({})), Some(&old))
+    };
+    check(warnings, ["beta.kubernetes.io/os", ""]);
+}
+
+#[test]
+fn webhook_that_names_a_review_gets_a_warning() {
+    let rules = json!([{"apiGroups": ["*"], "resources": ["*"]}, {"apiGroups": ["*"], "resources": ["tokenreviews"]}]);
+    let strategy = strategy_for(
+        "admissionregistration.k8s.io",
+        "ValidatingWebhookConfiguration",
+    );
+    let warnings = || strategy.warnings(&json!({"webhooks": [{"rules": rules}]}), None);
+    check(
+        warnings,
+        [
+            "",
+            "webhooks[0].rules[1]: requests for tokenreviews.authentication.k8s.io",
+        ],
+    );
+}
