@@ -73,7 +73,7 @@ pub struct AdmissionContext {
 type Row = fn(&AdmissionContext) -> Arc<dyn Admission>;
 
 /// All admission plugins, in the order in which they run.
-const PLUGINS: [Row; 37] = [
+const PLUGINS: [Row; 38] = [
     |c| {
         Arc::new(namespace_lifecycle::NamespaceLifecycle::new(
             c.reader.clone(),
@@ -194,6 +194,11 @@ const PLUGINS: [Row; 37] = [
     |c| Arc::new(webhooks::MutatingWebhooks::new(c)),
     // Who asks is what the server knows, whatever a webhook made of it.
     |_| Arc::new(certificates::CertificateRequester),
+    |c| {
+        Arc::new(certificates::PodCertificateSigning {
+            authorization: c.authorization.clone(),
+        })
+    },
     |c| Arc::new(policies::ValidatingPolicies::new(c)),
     |c| Arc::new(webhooks::ValidatingWebhooks::new(c)),
     |c| {

@@ -7,6 +7,7 @@
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/util/webhook`.
 
 mod client_config;
+mod pools;
 mod redirect;
 mod response;
 
@@ -20,12 +21,12 @@ use http::header::{ACCEPT, CONTENT_TYPE, HeaderValue, LOCATION, USER_AGENT};
 use http::{Method, Request, Response, Uri};
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper_util::client::legacy::Client;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 
 use client_config::ClientConfig;
+use pools::Pools;
 use redirect::{Hop, REQUESTS_LIMIT, RedirectError};
 
 pub use response::{Reply, WebhookError};
@@ -33,8 +34,6 @@ pub use response::{Reply, WebhookError};
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const ACCEPTED: HeaderValue = HeaderValue::from_static("application/json, */*");
 const AGENT: HeaderValue = HeaderValue::from_static("kube-apiserver-admission");
-
-type HttpClient = Client<Connector, Full<Bytes>>;
 
 /// Makes the clients of webhooks.
 #[derive(Clone)]
@@ -53,8 +52,8 @@ pub struct WebhookServers {
 pub struct WebhookServer {
     config: ClientConfig,
     clients: ClientFactory,
-    /// The HTTP client for this server, or `None` if the `clientConfig` names no server.
-    client: Option<Result<HttpClient, CaBundleError>>,
+    /// The connections to this server, or `None` if the `clientConfig` names no server.
+    pools: Option<Result<Pools, CaBundleError>>,
     large_responses: Semaphore,
 }
 
@@ -81,7 +80,7 @@ impl WebhookServers {
         servers.retain(|_, webhook| webhook.strong_count() > 0);
         let location = config.location.clone();
         let webhook = Arc::new(WebhookServer {
-            client: location.map(|location| self.clients.client(location, &config.ca_bundle)),
+            pools: location.map(|location| self.clients.pools(location, &config.ca_bundle)),
             config: config.clone(),
             clients: self.clients.clone(),
             large_responses: Semaphore::new(response::LARGE_RESPONSES_PER_SERVER),
@@ -92,16 +91,16 @@ impl WebhookServers {
 }
 
 impl ClientFactory {
-    /// Creates an HTTP client for `location` that trusts `ca_bundle`.
+    /// Creates the pools of connections to `location`, which trust `ca_bundle`.
     ///
     /// # Errors
     ///
     /// Fails if the bundle contains no certificate.
-    fn client(&self, location: Location, ca_bundle: &[u8]) -> Result<HttpClient, CaBundleError> {
+    fn pools(&self, location: Location, ca_bundle: &[u8]) -> Result<Pools, CaBundleError> {
         let mut tls = client_tls(Trust::Bundle(ca_bundle), None)?;
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
         let connector = Connector::new(self.dialer.clone(), location, tls);
-        Ok(connector.proxied(&self.proxy).client())
+        Ok(Pools::new(connector.proxied(&self.proxy)))
     }
 }
 
@@ -144,16 +143,16 @@ impl WebhookServer {
         let url = hop.url();
         let transport = |reason: String| WebhookError::transport(&url, &reason);
         let is_own = self.config.location.as_ref() == Some(&hop.location);
-        let client = match self.client.as_ref().filter(|_| is_own) {
-            Some(client) => client
+        let client = match self.pools.as_ref().filter(|_| is_own) {
+            Some(pools) => pools
                 .as_ref()
                 .map_err(|e| transport(e.to_string()))?
-                .clone(),
+                .client(),
             None => {
-                let client = self
+                let pools = self
                     .clients
-                    .client(hop.location.clone(), &self.config.ca_bundle);
-                client.map_err(|e| transport(e.to_string()))?
+                    .pools(hop.location.clone(), &self.config.ca_bundle);
+                pools.map_err(|e| transport(e.to_string()))?.client()
             }
         };
         let mut request = Request::new(Full::default());

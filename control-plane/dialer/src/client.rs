@@ -24,7 +24,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::error::DialFailure;
 use super::proxy::{self, ProxyError, ProxySettings};
-use super::{DialError, Dialer, Stream, dial, trust};
+use super::{DialError, Dialer, Stream, Target, dial, trust};
 
 /// How long a TLS handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -79,6 +79,8 @@ pub struct Connector {
     location: Arc<Location>,
     tls: Arc<ClientConfig>,
     proxy: Option<Intercept>,
+    /// The one endpoint of a Service to which all connections go, if one was chosen.
+    endpoint: Option<Target>,
 }
 
 impl Connector {
@@ -89,6 +91,7 @@ impl Connector {
             location: Arc::new(location),
             tls: Arc::new(tls),
             proxy: None,
+            endpoint: None,
         }
     }
 
@@ -96,6 +99,24 @@ impl Connector {
     pub fn proxied(self, settings: &ProxySettings) -> Self {
         let proxy = settings.proxy_for(&self.location);
         Self { proxy, ..self }
+    }
+
+    /// Picks a ready endpoint at random. Returns `None` unless the server is a Service that has one.
+    pub fn any_endpoint(&self) -> Option<Target> {
+        match &*self.location {
+            Location::Service {
+                namespace,
+                name,
+                port,
+            } => self.dialer.service(namespace, name, *port).ok(),
+            Location::Host(..) => None,
+        }
+    }
+
+    /// Connects only to this endpoint of the Service.
+    pub fn only_to(self, endpoint: Target) -> Self {
+        let endpoint = Some(endpoint);
+        Self { endpoint, ..self }
     }
 
     /// An HTTP client that keeps its connections, and accepts the sloppy headers that Go's client accepts.
@@ -143,7 +164,8 @@ impl Connector {
                     by_name(&host, *port, self.dialer.external_name_filter()).await?
                 }
                 None => {
-                    let target = self.dialer.service(namespace, name, *port);
+                    let any = || self.dialer.service(namespace, name, *port);
+                    let target = self.endpoint.clone().map_or_else(any, Ok);
                     let target = target.map_err(|status| status.message)?;
                     self.dialer.connect(&target).await?
                 }

@@ -25,6 +25,8 @@ pub struct DeleteOptions {
     pub orphan_dependents: Option<bool>,
     pub propagation_policy: Option<String>,
     pub dry_run: bool,
+    /// Whether the delete is for an object that cannot be read (`ignoreStoreReadErrorWithClusterBreakingPotential`).
+    pub ignores_read_errors: bool,
 }
 
 /// The options of a create or an update. A patch counts as one of the two.

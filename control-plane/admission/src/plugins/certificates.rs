@@ -3,7 +3,7 @@
 //!
 //! Upstream: `plugin/pkg/admission/certificates`.
 
-use api_machinery::{ObjectExt, Status, go_quote};
+use api_machinery::{FieldError, FieldPath, ObjectExt, Status, go_quote};
 use async_trait::async_trait;
 use auth::{AccessQuery, Authorization, SUPERUSERS, UserInfo};
 use base64::Engine;
@@ -104,6 +104,47 @@ impl Admission for CertificateSigning {
                 "user not permitted to sign requests with signerName {}",
                 go_quote(signer)
             ),
+        ))
+    }
+}
+
+/// Lets only a PodCertificateRequest's signer change its status. Upstream does this in the kind's strategy, and so answers with 422.
+pub(super) struct PodCertificateSigning {
+    pub(super) authorization: Authorization,
+}
+
+#[async_trait]
+impl Admission for PodCertificateSigning {
+    fn name(&self) -> &'static str {
+        "PodCertificateSigning"
+    }
+
+    fn handles(&self, attributes: &Attributes) -> bool {
+        attributes.is(GROUP, "podcertificaterequests/status")
+            && attributes.operation == Operation::Update
+    }
+
+    async fn validate(&self, attributes: &Attributes) -> Result<(), Status> {
+        let (Some(new), Some(old)) = (&attributes.object, &attributes.old) else {
+            return Ok(());
+        };
+        let (user, signer) = (&attributes.user, old.text(&["spec", "signerName"]));
+        if new["status"] == old["status"]
+            || is_authorized(&self.authorization, user, "sign", signer)
+        {
+            return Ok(());
+        }
+        let why = format!(
+            "User {} is not permitted to \"sign\" for signer {}",
+            go_quote(&user.name),
+            go_quote(signer)
+        );
+        let error = FieldError::forbidden(&FieldPath::root("spec.signerName"), why);
+        Err(Status::invalid(
+            GROUP,
+            "PodCertificateRequest",
+            old.name(),
+            &[error],
         ))
     }
 }

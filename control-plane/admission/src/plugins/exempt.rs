@@ -1,6 +1,9 @@
 //! The writes that are exempt from webhooks and policies: those that configure them, and those that the control plane needs to keep running
 //! so that a bad configuration can be corrected.
 
+use features::Gate;
+use validation::is_review;
+
 use crate::interfaces::Attributes;
 
 const CONFIGURATION: &str = "admissionregistration.k8s.io";
@@ -9,7 +12,17 @@ const LOOPBACK_CLIENT: (&str, &str) = ("system:apiserver", "system:masters");
 /// The names of the Leases of the scheduler and the controller manager.
 const COMPONENTS: [&str; 2] = ["kube-scheduler", "kube-controller-manager"];
 
-pub(super) fn is_exempt(write: &Attributes) -> bool {
+pub(super) fn is_exempt_from_policies(write: &Attributes) -> bool {
+    is_exempt(write) || is_review(&write.group, &write.resource)
+}
+
+pub(super) fn is_exempt_from_webhooks(write: &Attributes) -> bool {
+    is_exempt(write)
+        || is_review(&write.group, &write.resource)
+            && features::enabled(Gate::ExcludeAdmissionWebhookVirtualResources)
+}
+
+fn is_exempt(write: &Attributes) -> bool {
     write.group == CONFIGURATION || is_loopback_client(write) || is_heartbeat_lease(write)
 }
 
@@ -66,5 +79,21 @@ mod tests {
         check("s", LEASES, "kube-system/kube-scheduler", true);
         check("s", LEASES, "kube-system/other", false);
         check("s", LEASES, "a/kube-scheduler", false);
+    }
+
+    #[test]
+    fn reviews_are_exempt_from_policies_and_by_a_gate_from_webhooks() {
+        let review = Attributes {
+            group: "authentication.k8s.io".into(),
+            resource: "tokenreviews".into(),
+            ..Attributes::default()
+        };
+        for is_on in [false, true] {
+            features::set(
+                features::current().with(Gate::ExcludeAdmissionWebhookVirtualResources, is_on),
+            );
+            assert!(is_exempt_from_policies(&review));
+            assert_eq!(is_exempt_from_webhooks(&review), is_on);
+        }
     }
 }

@@ -3,6 +3,7 @@
 //! Upstream: `plugin/pkg/admission/noderestriction`.
 
 pub(super) mod mirror_pod;
+mod pod_certificate;
 
 use std::sync::Arc;
 
@@ -81,6 +82,9 @@ impl Admission for NodeRestriction {
             }
             ("resource.k8s.io", "resourceslices") => check_slice(attributes, node),
             ("certificates.k8s.io", "certificatesigningrequests") => check_csr(attributes, node),
+            ("certificates.k8s.io", "podcertificaterequests") => {
+                self.pod_certificate(attributes, node).await?
+            }
             _ => Ok(()),
         };
         checked.map_err(|reason| forbid(attributes, reason))

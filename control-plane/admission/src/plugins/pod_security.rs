@@ -297,4 +297,27 @@ mod tests {
         assert!(!same_images(&pod("b", &["x"]), &old));
         assert!(!same_images(&pod("a", &["x", "y"]), &old));
     }
+
+    #[test]
+    fn newer_sysctls_need_the_version_in_both_cluster_and_namespace() {
+        use features::{Features, KubernetesVersion};
+
+        let pod = json!({"spec": {"securityContext": {"sysctls": [{"name": "net.ipv4.tcp_notsent_lowat"}]}}});
+        for (version, minor, is_allowed) in [
+            (KubernetesVersion::V1_36, None, false),
+            (KubernetesVersion::V1_36, Some(37), false),
+            (KubernetesVersion::V1_37, Some(36), false),
+            (KubernetesVersion::V1_37, None, true),
+        ] {
+            features::set(Features::of(version));
+            let found = violations(
+                Policy {
+                    level: Level::Baseline,
+                    minor,
+                },
+                &pod,
+            );
+            assert_eq!(found.is_empty(), is_allowed, "{version} {minor:?}");
+        }
+    }
 }

@@ -20,7 +20,7 @@ use async_trait::async_trait;
 use auth::Authorization;
 
 use super::AdmissionContext;
-use super::exempt::is_exempt;
+use super::exempt::is_exempt_from_policies;
 use crate::interfaces::{Admission, Attributes, ObjectInterfaces, Operation};
 use hooks::Hooks;
 
@@ -45,7 +45,7 @@ impl Shared {
     }
 
     fn concerns(&self, write: &Attributes) -> bool {
-        !self.hooks.current().is_empty() && !is_exempt(write)
+        !self.hooks.current().is_empty() && !is_exempt_from_policies(write)
     }
 
     fn may_match(&self, write: &Attributes) -> bool {

@@ -20,7 +20,7 @@ use async_trait::async_trait;
 use auth::Authorization;
 
 use super::AdmissionContext;
-use super::exempt::is_exempt;
+use super::exempt::is_exempt_from_webhooks;
 use crate::interfaces::{Admission, Attributes, ObjectInterfaces};
 use call::Dispatcher;
 use configuration::Configurations;
@@ -50,7 +50,7 @@ impl Shared {
     /// Returns whether any webhook is configured and the write is not exempt. Most clusters have few webhooks or none, so other writes skip
     /// all further work.
     fn concerns(&self, write: &Attributes) -> bool {
-        !self.configurations.current().is_empty() && !is_exempt(write)
+        !self.configurations.current().is_empty() && !is_exempt_from_webhooks(write)
     }
 
     fn may_match(&self, write: &Attributes) -> bool {

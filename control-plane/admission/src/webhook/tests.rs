@@ -108,6 +108,44 @@ async fn service_reference_resolves_to_a_ready_endpoint() {
 }
 
 #[tokio::test]
+async fn sequential_calls_are_spread_over_the_endpoints_of_a_service() {
+    features::set(features::current().with(features::Gate::WebhookRoundTripLoadBalancing, true));
+    let server = HookServer::start(|_| allowed()).await;
+    let objects = Arc::new(Objects::default());
+    let dialer = Arc::new(Dialer::new(objects.clone()));
+    let in_default = |name: &str| json!({"namespace": "default", "name": name, "labels": {"kubernetes.io/service-name": "hook"}});
+    objects.put(
+        "",
+        "services",
+        json!({"metadata": in_default("hook"), "spec": {"ports": [{"port": 443}]}}),
+    );
+    let endpoints = [("a", "10.42.7.1"), ("b", "10.42.7.2")].map(|(name, address)| {
+        let pod = json!({"metadata": in_default(name), "spec": {"nodeName": "far"}, "status": {"podIP": address}});
+        objects.put("", "pods", pod);
+        json!({"addresses": [address], "targetRef": {"kind": "Pod", "namespace": "default", "name": name}})
+    });
+    let slice = json!({"metadata": in_default("hook-1"), "ports": [{"port": 9443}], "endpoints": endpoints});
+    objects.put("discovery.k8s.io", "endpointslices", slice);
+    dialer.add_tunnel(
+        "far",
+        fake_servers::tunnel(StatusCode::OK, Some(server.address)).await,
+    );
+    let servers = WebhookServers::new(dialer);
+    let config =
+        json!({"service": {"namespace": "default", "name": "hook"}, "caBundle": server.ca_bundle});
+    let _kept = servers.at(&config);
+    // Both endpoints lead to the one server, which sees a connection for each. The chance to miss one is 2^-63.
+    for _ in 0..64 {
+        post(&servers, &config).await.expect("a response");
+    }
+    assert!(
+        (2..32).contains(&server.connections()),
+        "{}",
+        server.connections()
+    );
+}
+
+#[tokio::test]
 async fn redirects_resend_the_review_and_are_limited_in_number() {
     let (server, other) = (
         HookServer::start(|_| allowed()).await,

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use api_client::ObjectReader;
 use api_machinery::{FieldSelector, Referent};
 use api_machinery::{is_mirror, pod_names, volume_names_secret};
+use features::Gate;
 use serde_json::Value;
 
 use super::AccessQuery;
@@ -39,6 +40,8 @@ const RESOURCE_CLAIM: Relation = Relation::Named(Referent::ResourceClaim);
 const POD: Relation = Relation::OnNode("", "pods");
 const ATTACHMENT: Relation = Relation::OnNode("storage.k8s.io", "volumeattachments");
 const RESOURCE_SLICE: Relation = Relation::OnNode("resource.k8s.io", "resourceslices");
+const CERTIFICATE_REQUEST: Relation =
+    Relation::OnNode("certificates.k8s.io", "podcertificaterequests");
 
 /// The node's name if the user is a node.
 pub fn node_name(user: &UserInfo) -> Option<&str> {
@@ -103,6 +106,11 @@ impl NodeAuthorizer {
                 ("coordination.k8s.io", "leases") => return lease(node, query),
                 ("storage.k8s.io", "csinodes") => return csi_node(node, query),
                 ("resource.k8s.io", "resourceslices") => return self.resource_slice(node, query),
+                ("certificates.k8s.io", "podcertificaterequests")
+                    if features::enabled(Gate::PodCertificateRequest) =>
+                {
+                    return self.certificate_request(node, query);
+                }
                 ("", "nodes") => return own_node(node, query),
                 ("", "pods") => return self.pod(node, query),
                 _ => {}
@@ -180,6 +188,22 @@ impl NodeAuthorizer {
                 "only the following verbs are allowed for a ResourceSlice: get, watch, list, create, update, patch, \
                  delete, deletecollection",
             ),
+        }
+    }
+
+    fn certificate_request(&self, node: &str, query: &AccessQuery<'_>) -> Decision {
+        if !query.subresource.is_empty() {
+            return refuse("nodes may not access the status subresource of PodCertificateRequests");
+        }
+        match query.verb {
+            // NodeRestriction checks the pod that the request is for.
+            "create" => allow(),
+            "get" => self.related(node, query, CERTIFICATE_REQUEST),
+            "list" | "watch" if selects(query.field_selector, "spec.nodeName", node) => allow(),
+            "list" | "watch" => {
+                refuse("can only list/watch podcertificaterequests with nodeName field selector")
+            }
+            verb => refuse(format!("nodes may not {verb} podcertificaterequests")),
         }
     }
 

@@ -2,6 +2,7 @@
 //!
 //! Upstream: `plugin/pkg/auth/authorizer/rbac/bootstrappolicy`.
 
+use features::{Features, Gate};
 use serde_json::{Map, Value, json};
 
 use super::policy::GROUP;
@@ -24,10 +25,26 @@ pub struct BootstrapObject {
     pub object: Value,
 }
 
-/// Returns all default RBAC objects, with roles before the bindings that refer to them.
+/// Returns the lines of the policy that hold under `features`, without their gates.
+fn policy_lines(features: Features) -> impl Iterator<Item = &'static str> {
+    let mut is_object_on = true;
+    let lines = POLICY.lines().filter(|line| !line.starts_with('#'));
+    lines.filter_map(move |line| {
+        let (line, is_on) = line.split_once(" ?").map_or((line, true), |(line, gate)| {
+            let gate = Gate::from_name(gate).expect("the policy names known gates");
+            (line, features.enabled(gate))
+        });
+        if !line.starts_with(' ') {
+            is_object_on = is_on;
+        }
+        (is_object_on && is_on).then_some(line)
+    })
+}
+
+/// Returns the default RBAC objects of this process's features, with roles before the bindings that refer to them.
 pub fn bootstrap_objects() -> Vec<BootstrapObject> {
     let mut objects: Vec<BootstrapObject> = Vec::new();
-    for line in POLICY.lines().filter(|line| !line.starts_with('#')) {
+    for line in policy_lines(features::current()) {
         let words: Vec<&str> = line.split_whitespace().collect();
         if line.starts_with(' ') {
             let last = objects
@@ -206,6 +223,7 @@ mod tests {
 
     #[test]
     fn every_bootstrap_binding_refers_to_an_existing_role() {
+        features::set(Features::of(features::KubernetesVersion::NEWEST));
         let objects = bootstrap_objects();
         for binding in objects.iter().filter(|o| o.resource.ends_with("bindings")) {
             let role = &binding.object["roleRef"];
@@ -219,6 +237,16 @@ mod tests {
                     && role["name"] == o.name.as_str()
             });
             assert!(there, "{}", binding.name);
+        }
+    }
+
+    #[test]
+    fn roles_and_rules_of_a_feature_exist_only_with_its_gate() {
+        for (is_on, expected) in [(false, 0), (true, 3)] {
+            let features = features::current().with(Gate::PodCertificateRequest, is_on);
+            let lines =
+                policy_lines(features).filter(|line| line.contains("podcertificaterequest"));
+            assert_eq!(lines.count(), expected);
         }
     }
 }

@@ -62,7 +62,10 @@ impl std::fmt::Display for Violation {
 
 /// Returns the violations of the policy in the pod's metadata and spec.
 pub(super) fn violations(policy: Policy, pod: &Value) -> Vec<Violation> {
-    let minor = policy.minor.unwrap_or(u32::MAX);
+    let minor = policy
+        .minor
+        .unwrap_or(u32::MAX)
+        .min(features::current().version().minor());
     let checks = CHECKS.iter().filter(|(level, since, replaced, _)| {
         let is_replaced =
             policy.level == Restricted && replaced.is_some_and(|since| minor >= since);
@@ -431,7 +434,7 @@ fn seccomp_restricted(pod: &Value) -> Option<(String, String)> {
 }
 
 /// The safe sysctls, each with the minor version from which it is allowed.
-const SAFE_SYSCTLS: [(&str, u32); 12] = [
+const SAFE_SYSCTLS: [(&str, u32); 14] = [
     ("kernel.shm_rmid_forced", 0),
     ("net.ipv4.ip_local_port_range", 0),
     ("net.ipv4.tcp_syncookies", 0),
@@ -444,6 +447,8 @@ const SAFE_SYSCTLS: [(&str, u32); 12] = [
     ("net.ipv4.tcp_keepalive_probes", 29),
     ("net.ipv4.tcp_rmem", 32),
     ("net.ipv4.tcp_wmem", 32),
+    ("net.ipv4.tcp_slow_start_after_idle", 37),
+    ("net.ipv4.tcp_notsent_lowat", 37),
 ];
 
 fn sysctls(pod: &Value, minor: u32) -> Option<(String, String)> {

@@ -4,8 +4,10 @@
 
 use std::collections::BTreeMap;
 
+use api_machinery::versions::since;
 use api_machinery::{Reason, Status, StatusCause};
 use cel::{Budget, LIMIT_PER_OBJECT, Value as Evaluated};
+use features::KubernetesVersion;
 use serde_json::{Value, json};
 
 use super::Shared;
@@ -53,6 +55,8 @@ struct Findings {
     denial: Option<(String, String)>,
     /// The policies' audit annotations, by key. Several bindings may give different values for one key.
     annotations: BTreeMap<String, Vec<String>>,
+    /// The failed validations of the bindings with the action `Audit`.
+    audited: Vec<Value>,
 }
 
 impl Findings {
@@ -136,9 +140,23 @@ pub(super) async fn run(shared: &Shared, hooks: &[Hook], write: &Attributes) -> 
         let recorder = &write.recorder;
         recorder.annotate(AuditLevel::Metadata, &key, || values.join(", "));
     }
+    if !findings.audited.is_empty() {
+        let key = "validation.policy.admission.k8s.io/validation_failure";
+        let failures = || Value::from(findings.audited).to_string();
+        write.recorder.annotate(AuditLevel::Metadata, key, failures);
+    }
     match findings.denial {
         Some((message, reason)) => Err(denied(write, message, &reason)),
         None => Ok(()),
+    }
+}
+
+/// Returns how many failed validations the audit annotation of one request lists.
+fn audited_failures_limit() -> usize {
+    if since(KubernetesVersion::V1_37) {
+        50
+    } else {
+        1
     }
 }
 
@@ -208,14 +226,12 @@ fn act(
     }
     if binding.actions.audit {
         count("audit");
-        let key = "validation.policy.admission.k8s.io/validation_failure";
-        write.recorder.annotate(AuditLevel::Metadata, key, || {
-            let failure = json!({
+        if findings.audited.len() < audited_failures_limit() {
+            findings.audited.push(json!({
                 "message": message, "policy": policy.name, "binding": binding.name,
                 "expressionIndex": index, "validationActions": binding.action_names,
-            });
-            Value::from(vec![failure]).to_string()
-        });
+            }));
+        }
     }
     if binding.actions.warn {
         count("warn");

@@ -149,3 +149,60 @@ async fn node_can_set_its_node_key_annotation_but_not_change_it() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_node_asks_only_for_certificates_that_its_pods_mount() {
+    let mut cluster = Cluster::new();
+    cluster.user = UserInfo {
+        name: "system:node:n".into(),
+        groups: vec!["system:nodes".into()],
+        ..UserInfo::default()
+    };
+    let metadata =
+        |namespace: &str, name: &str| json!({"namespace": namespace, "name": name, "uid": name});
+    cluster
+        .objects
+        .put("", "nodes", json!({"metadata": {"name": "n", "uid": "n"}}));
+    cluster.objects.put(
+        "",
+        "serviceaccounts",
+        json!({"metadata": metadata("a", "s")}),
+    );
+    for (name, node) in [("p", "n"), ("far", "m")] {
+        let volumes =
+            json!([{"projected": {"sources": [{"podCertificate": {"signerName": "a.io/b"}}]}}]);
+        let spec = json!({"nodeName": node, "serviceAccountName": "s", "volumes": volumes});
+        cluster.objects.put(
+            "",
+            "pods",
+            json!({"metadata": metadata("a", name), "spec": spec}),
+        );
+    }
+    for (field, value, expected) in [
+        ("podName", "p", ""),
+        ("podName", "far", "is not running on node"),
+        ("podName", "missing", "not found"),
+        ("nodeName", "m", "is not the requesting node"),
+        ("serviceAccountName", "default", "differs from running pod"),
+        ("podUID", "x", "spec.podUID"),
+        ("nodeUID", "x", "spec.nodeUID"),
+        ("serviceAccountUID", "x", "spec.serviceAccountUID"),
+        (
+            "signerName",
+            "a.io/c",
+            "mounts no podCertificate of the signer",
+        ),
+    ] {
+        let mut request = json!({"metadata": metadata("a", "r"), "spec": {"signerName": "a.io/b", "podName": "p", "podUID": "p",
+            "serviceAccountName": "s", "serviceAccountUID": "s", "nodeName": "n", "nodeUID": "n"}});
+        request["spec"][field] = value.into();
+        let outcome = cluster
+            .write("certificates.k8s.io:podcertificaterequests", request, None)
+            .await;
+        let why = outcome.err().unwrap_or_default();
+        assert!(
+            why.contains(expected) && why.is_empty() == expected.is_empty(),
+            "{field}: {why}"
+        );
+    }
+}

@@ -49,6 +49,7 @@ fn plugin_flags_cover_every_plugin_except_the_always_on_stages() {
     let mut names = PLUGINS.map(|row| row(&context).name()).to_vec();
     let own = [
         "CertificateRequester",
+        "PodCertificateSigning",
         "RBACEscalation",
         "ParamPermissions",
         "DevicePermissions",

@@ -1,0 +1,49 @@
+//! The pools of connections to one webhook. With `WebhookRoundTripLoadBalancing`, each endpoint of a Service has a pool, and each call picks
+//! an endpoint again. Otherwise an endpoint is picked only for a new connection, so that sequential calls all reach the same one.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use dialer::Connector;
+use features::Gate;
+use http_body_util::Full;
+use hyper_util::client::legacy::Client;
+use parking_lot::Mutex;
+
+/// The number of pools at which all are dropped, and with them those of endpoints that are gone.
+const POOLS_LIMIT: usize = 256;
+
+pub(super) type HttpClient = Client<Connector, Full<Bytes>>;
+
+pub(super) struct Pools {
+    connector: Connector,
+    common: HttpClient,
+    /// The pools by the node and address of their endpoint.
+    by_endpoint: Mutex<HashMap<(String, SocketAddr), HttpClient>>,
+}
+
+impl Pools {
+    pub(super) fn new(connector: Connector) -> Self {
+        Self {
+            common: connector.clone().client(),
+            connector,
+            by_endpoint: Mutex::default(),
+        }
+    }
+
+    /// Returns the client for one call.
+    pub(super) fn client(&self) -> HttpClient {
+        let balances = features::enabled(Gate::WebhookRoundTripLoadBalancing);
+        let Some(endpoint) = balances.then(|| self.connector.any_endpoint()).flatten() else {
+            return self.common.clone();
+        };
+        let mut pools = self.by_endpoint.lock();
+        if pools.len() >= POOLS_LIMIT {
+            pools.clear();
+        }
+        let pool = pools.entry((endpoint.node.clone(), endpoint.address()));
+        let new = || self.connector.clone().only_to(endpoint).client();
+        pool.or_insert_with(new).clone()
+    }
+}
