@@ -6,6 +6,8 @@ mod cluster;
 mod conversion;
 #[path = "api/custom.rs"]
 mod custom;
+#[path = "api/newest_version.rs"]
+mod newest_version;
 #[path = "api/policies.rs"]
 mod policies;
 #[path = "api/protobuf.rs"]

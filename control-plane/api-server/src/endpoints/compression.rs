@@ -1,13 +1,14 @@
-//! gzip for large responses, where the client takes it. Streams without an end are never compressed.
+//! gzip for large responses and for watches that begin with a list, where the client takes it.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/handlers/responsewriters/writers.go`.
 
 mod gzip;
 
+use futures::{StreamExt, stream};
 use http::HeaderMap;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderValue, VARY};
 
-use self::gzip::Gzip;
+use self::gzip::{ChunkedGzip, Gzip};
 use crate::endpoints::Response;
 use crate::endpoints::body::{Pieces, ResponseBody};
 
@@ -47,6 +48,30 @@ pub(crate) fn compress(response: &mut Response) {
         }
     };
     response.body = ResponseBody::Pieces(Box::new(Gzip::new(source)));
+    mark_as_gzip(response);
+}
+
+/// Compresses a streamed response chunk by chunk. Any other response stays as it is.
+pub(crate) fn compress_stream(response: &mut Response) {
+    let chunks = match std::mem::take(&mut response.body) {
+        ResponseBody::Stream(chunks) => chunks,
+        other => {
+            response.body = other;
+            return;
+        }
+    };
+    let compressed = stream::unfold(Some((chunks, ChunkedGzip::default())), |state| async {
+        let (mut chunks, mut gzip) = state?;
+        Some(match chunks.next().await {
+            Some(chunk) => (chunk.map(|chunk| gzip.chunk(&chunk)), Some((chunks, gzip))),
+            None => (Ok(gzip.end()), None),
+        })
+    });
+    response.body = ResponseBody::Stream(Box::pin(compressed.fuse()));
+    mark_as_gzip(response);
+}
+
+fn mark_as_gzip(response: &mut Response) {
     response
         .headers
         .insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));

@@ -52,6 +52,7 @@ pub(crate) struct Query {
     pub grace_period_seconds: Option<i64>,
     pub propagation_policy: Option<String>,
     pub orphan_dependents: Option<bool>,
+    pub ignores_read_errors: bool,
 }
 
 /// Returns whether to indent JSON: according to the `pretty` parameter, or else if the client is a program that shows JSON to people.
@@ -121,6 +122,7 @@ impl Query {
                 "force" => query.force = Some(query_bool(text)),
                 "gracePeriodSeconds" => query.grace_period_seconds = number(text)?,
                 "propagationPolicy" => query.propagation_policy = Some(value.into_owned()),
+                IGNORE_READ_ERRORS => query.ignores_read_errors = query_bool(text),
                 "orphanDependents" => query.orphan_dependents = Some(query_bool(text)),
                 // Unknown names are not remembered, so `seen` stays short.
                 _ => continue,
@@ -294,15 +296,21 @@ pub(crate) fn delete_options(body: Option<&Value>, query: &Query) -> Result<Dele
             grace_period_seconds: query.grace_period_seconds,
             propagation_policy: query.propagation_policy.clone(),
             orphan_dependents: query.orphan_dependents,
+            ignores_read_errors: query.ignores_read_errors,
             dry_run: query.dry_run("DeleteOptions")?,
             ..DeleteOptions::default()
         },
     };
     // kubectl sends dryRun in the query and a body besides.
     options.dry_run |= query.dry_run("DeleteOptions")?;
+    options.ignores_read_errors = options.ignores_read_errors
+        && features::enabled(features::Gate::AllowUnsafeMalformedObjectDeletion);
     check_propagation(&options)?;
     Ok(options)
 }
+
+/// The option of a delete that removes an object which cannot be read.
+pub(crate) const IGNORE_READ_ERRORS: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
 
 fn delete_options_of(body: &Value) -> Result<DeleteOptions, Status> {
     let text = |value: &Value| value.as_str().map(str::to_owned);
@@ -324,6 +332,7 @@ fn delete_options_of(body: &Value) -> Result<DeleteOptions, Status> {
         orphan_dependents: body["orphanDependents"].as_bool(),
         propagation_policy: text(&body["propagationPolicy"]),
         dry_run: dry_run(&values, "DeleteOptions")?,
+        ignores_read_errors: body[IGNORE_READ_ERRORS] == true,
     })
 }
 

@@ -278,4 +278,24 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn golden_objects_are_the_same_in_yaml_and_json() {
+        for version in features::KubernetesVersion::SUPPORTED {
+            let Some(folder) = testbed_core::skip::golden_objects(version.minor()) else {
+                continue;
+            };
+            let files = std::fs::read_dir(folder).expect("a folder");
+            let files = files.map(|file| file.expect("an entry").path());
+            let mut compared = 0;
+            for path in files.filter(|path| path.extension().is_some_and(|end| end == "yaml")) {
+                let read = |end| std::fs::read(path.with_extension(end)).expect("readable");
+                let expected: Value = serde_json::from_slice(&read("json")).expect("JSON");
+                let (parsed, _) = parse(&read("yaml")).expect("YAML");
+                assert!(parsed == expected, "{}", path.display());
+                compared += 1;
+            }
+            assert!(compared > 100, "{version}: only {compared} objects");
+        }
+    }
 }

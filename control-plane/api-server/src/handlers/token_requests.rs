@@ -2,7 +2,8 @@
 //!
 //! Upstream: `pkg/registry/core/serviceaccount/storage/token.go`.
 
-use api_machinery::Status;
+use api_machinery::versions::DisabledFields;
+use api_machinery::{Schema, Status};
 use async_trait::async_trait;
 use auth::ServiceAccountTokens;
 use jiff::Timestamp;
@@ -19,7 +20,10 @@ impl VirtualResource for TokenRequests {
         ("", "serviceaccounts/token")
     }
 
-    async fn create(&self, request: VirtualRequest<'_>) -> Result<Value, Status> {
+    async fn create(&self, mut request: VirtualRequest<'_>) -> Result<Value, Status> {
+        if let Some(id) = Schema::global().kind("authentication.k8s.io", "v1", "TokenRequest") {
+            DisabledFields::new(id, features::current()).drop_from(&mut request.object, None);
+        }
         let (namespace, name) = (request.namespace, request.name);
         let created = self
             .0

@@ -52,8 +52,10 @@ impl<'a> Unparsed<'a> {
             });
         }
         let managed_fields = Some(list.into());
+        let mut object = parse_stored(&rest)?;
+        resource.stale_fields.remove_from(&mut object);
         Some((
-            parse_stored(&rest)?,
+            object,
             Self {
                 managed_fields,
                 spec,

@@ -9,6 +9,7 @@ mod custom;
 mod delete;
 mod delete_collection;
 mod delete_steps;
+mod delete_unreadable;
 mod get;
 mod list;
 mod list_token;

@@ -81,6 +81,7 @@ pub(crate) fn create(
             object.set(&["status"], status);
         }
     }
+    resource.disabled_fields.drop_from(object, None);
     resource.strategy().prepare_create(object);
     let format = resource.strategy_options.names;
     let mut errors = validate_meta_create(object, resource.kind.namespaced, |name| {
@@ -112,6 +113,7 @@ pub(crate) fn update(
     if resource.kind.has_status() {
         copy_field(object, old, &["status"]);
     }
+    resource.disabled_fields.drop_from(object, Some(old));
     resource.strategy().prepare_update(object, old);
     count_change(resource, object, old);
     keep_system_fields(object, old);
@@ -140,6 +142,7 @@ pub(crate) fn update_status(
         resource.strategy_options.status_keeps,
     );
     copy_field(object, old, &["metadata", "generation"]);
+    resource.disabled_fields.drop_from(object, Some(old));
     let rules = resource.strategy();
     rules.prepare_status_update(object, old, Timestamp::now());
     keep_system_fields(object, old);
@@ -164,6 +167,7 @@ pub(crate) fn update_part(
     let mut errors = FieldErrors::new();
     *object = part.of(object, old, &mut errors);
     copy_field(object, old, &["metadata", "generation"]);
+    resource.disabled_fields.drop_from(object, Some(old));
     part.strategy.prepare(object, old, Timestamp::now());
     count_change(resource, object, old);
     keep_system_fields(object, old);

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use api_machinery::versions::{DisabledFields, StaleFields};
 use api_machinery::{EmptyField, Kind, Schema, Status, TypeId, forget_empty_lists};
 use bytes::Bytes;
 use serde_json::Value;
@@ -35,6 +36,9 @@ pub(crate) struct Resource {
     pub types: Types,
     /// The type in the storage version, on which the kind's strategy works. `None` for custom resources.
     pub stored_type: Option<TypeId>,
+    /// The fields of the stored type whose features are off.
+    pub disabled_fields: DisabledFields,
+    pub stale_fields: StaleFields,
     /// The state of the CRD, if this is a custom resource.
     pub crd_state: Option<Arc<CrdState>>,
     /// All versions of the CRD, if this is a custom resource.
@@ -47,7 +51,12 @@ impl Resource {
         let cache = kind
             .storage_list_prefix(None)
             .and_then(|prefix| caches.by_prefix(&prefix));
-        let id = Schema::global().kind(&kind.group, version, &kind.kind);
+        let features = features::current();
+        let schema = Schema::of(features.version());
+        let id = schema.kind(&kind.group, version, &kind.kind);
+        let stored_type = schema.kind(&kind.storage_group, &kind.storage_version, &kind.kind);
+        let disabled_fields = stored_type.map(|id| DisabledFields::new(id, features));
+        let stale_fields = stored_type.map(|id| StaleFields::new(id, features.version()));
         Self {
             kind: kind.clone(),
             version: version.to_owned(),
@@ -57,11 +66,9 @@ impl Resource {
             view: None,
             strategy_options: strategy_options_for(&kind.group, &kind.plural),
             types: Types::built_in(id, strategy_for(&kind.group, &kind.kind)),
-            stored_type: Schema::global().kind(
-                &kind.storage_group,
-                &kind.storage_version,
-                &kind.kind,
-            ),
+            stored_type,
+            disabled_fields: disabled_fields.unwrap_or_default(),
+            stale_fields: stale_fields.unwrap_or_default(),
             crd_state: None,
             versions: None,
         }
@@ -96,6 +103,7 @@ impl Resource {
     /// Parses a cached object into the version on which the kind's strategy works.
     pub fn parse(&self, current: &CachedObject) -> Value {
         let mut object = current.parse();
+        self.stale_fields.remove_from(&mut object);
         if let (Some(conversion), Some(_)) = (&self.conversion, &self.crd_state) {
             conversion.to_served(&mut object);
         }

@@ -23,6 +23,8 @@ const BLOCK_BYTES: usize = 16 << 10;
 const MOST_STORED_BLOCKS: usize = 256;
 /// The output is sent in pieces of at least this size.
 const PIECE_BYTES: usize = 48 << 10;
+/// The smallest chunk of a stream that is worth a new encoder. Most single events are smaller.
+const SMALLEST_CHUNK_BYTES: usize = 16 << 10;
 
 pub struct Gzip {
     source: Pieces,
@@ -62,9 +64,7 @@ impl Gzip {
                 self.deflate(&mut output)?;
             }
             if self.block.len() < BLOCK_BYTES {
-                store(&[], true, &mut output);
-                output.extend(self.checksum.sum().to_le_bytes());
-                output.extend(self.checksum.amount().to_le_bytes());
+                finish(&self.checksum, &mut output);
                 return Ok(output.into());
             }
         }
@@ -112,6 +112,64 @@ impl Gzip {
         }
         Ok(())
     }
+}
+
+/// A gzip stream of chunks that a client must be able to read as soon as they arrive, such as the events of a watch.
+///
+/// Each chunk is compressed by itself, so that an idle stream holds no encoder.
+#[derive(Default)]
+pub struct ChunkedGzip {
+    has_begun: bool,
+    checksum: Crc,
+}
+
+impl ChunkedGzip {
+    pub fn chunk(&mut self, chunk: &[u8]) -> Bytes {
+        let mut output = self.output();
+        self.checksum.update(chunk);
+        if chunk.len() < SMALLEST_CHUNK_BYTES || !deflate_alone(chunk, &mut output) {
+            for block in chunk.chunks(BLOCK_BYTES) {
+                store(block, false, &mut output);
+            }
+            // Go's decoder hands out what it has only at an empty block.
+            store(&[], false, &mut output);
+        }
+        output.into()
+    }
+
+    pub fn end(mut self) -> Bytes {
+        let mut output = self.output();
+        finish(&self.checksum, &mut output);
+        output.into()
+    }
+
+    fn output(&mut self) -> Vec<u8> {
+        let has_begun = std::mem::replace(&mut self.has_begun, true);
+        if has_begun {
+            Vec::new()
+        } else {
+            HEADER.to_vec()
+        }
+    }
+}
+
+/// Appends the chunk, compressed by a new encoder and followed by an empty block. Returns `false`, and appends nothing, if it does not shrink.
+fn deflate_alone(chunk: &[u8], output: &mut Vec<u8>) -> bool {
+    let (start, mut encoder) = (output.len(), Deflate::new(LEVEL, false, WINDOW_BITS));
+    output.resize(start + chunk.len(), 0);
+    let status = encoder.compress(chunk, &mut output[start..], DeflateFlush::SyncFlush);
+    let length = encoder.total_out() as usize;
+    let has_shrunk =
+        status.is_ok() && encoder.total_in() == chunk.len() as u64 && length < chunk.len();
+    output.truncate(if has_shrunk { start + length } else { start });
+    has_shrunk
+}
+
+/// Appends the last block and the gzip trailer.
+fn finish(checksum: &Crc, output: &mut Vec<u8>) {
+    store(&[], true, output);
+    output.extend(checksum.sum().to_le_bytes());
+    output.extend(checksum.amount().to_le_bytes());
 }
 
 fn store(block: &[u8], is_last: bool, output: &mut Vec<u8>) {
@@ -185,5 +243,30 @@ mod tests {
         let mut gzip = Gzip::new(Box::new(source.into_iter()));
         assert!(gzip.next().unwrap().is_err());
         assert!(gzip.next().is_none());
+    }
+
+    #[test]
+    fn each_chunk_of_a_stream_can_be_read_before_the_next_is_sent() {
+        use std::io::Write;
+
+        let (mut gzip, mut sent) = (ChunkedGzip::default(), Vec::new());
+        let mut reader = flate2::write::GzDecoder::new(Vec::new());
+        for (length, bits, shrinks) in [
+            (10, 1, false),
+            (100_000, 1, true),
+            (100_000, 8, false),
+            (40_000, 1, true),
+        ] {
+            let chunk = noise(length, bits);
+            let compressed = gzip.chunk(&chunk);
+            assert_eq!(compressed.len() < length, shrinks, "{length}");
+            assert!(compressed.ends_with(&[0, 0, 0xff, 0xff]));
+            reader.write_all(&compressed).expect("gzip");
+            reader.flush().expect("gzip");
+            sent.extend(chunk);
+            assert!(*reader.get_ref() == sent, "{length}");
+        }
+        reader.write_all(&gzip.end()).expect("gzip");
+        assert!(reader.finish().expect("the checksum is right") == sent);
     }
 }

@@ -3,11 +3,13 @@
 use std::sync::LazyLock;
 
 use admission::Operation;
+use api_machinery::versions::since;
 use api_machinery::{
     FieldError, FieldPath, ObjectExt, ObjectMutExt, Reason, Status, Timestamp, aggregate_message,
-    format_time,
+    dns_subdomain_errors, format_time, validate_meta_create,
 };
 use auth::RequestInfo;
+use features::KubernetesVersion;
 use http::StatusCode;
 use serde_json::{Value, json};
 
@@ -88,7 +90,7 @@ async fn assign(
 ///
 /// # Errors
 ///
-/// Fails if the target is not a node.
+/// Fails if the target is not a node, or if the pod would become invalid.
 fn check(binding: &Value) -> Result<(), Status> {
     let mut errors = Vec::new();
     let target = FieldPath::root("target");
@@ -101,8 +103,14 @@ fn check(binding: &Value) -> Result<(), Status> {
             &supported,
         ));
     }
-    if binding.text(&["target", "name"]).is_empty() {
-        errors.push(FieldError::required(&target.child("name"), ""));
+    match binding.text(&["target", "name"]) {
+        "" => errors.push(FieldError::required(&target.child("name"), "")),
+        node if errors.is_empty() && since(KubernetesVersion::V1_37) => {
+            let invalid = |why| FieldError::invalid(&target.child("name"), node, why);
+            errors.extend(dns_subdomain_errors(node).into_iter().map(invalid));
+            errors.extend(copied_metadata_errors(binding));
+        }
+        _ => {}
     }
     if errors.is_empty() {
         Ok(())
@@ -114,6 +122,16 @@ fn check(binding: &Value) -> Result<(), Status> {
             aggregate_message(&errors),
         ))
     }
+}
+
+/// Validates the labels and annotations that a binding adds to its pod.
+fn copied_metadata_errors(binding: &Value) -> Vec<FieldError> {
+    let (labels, annotations) = (binding.labels(), binding.annotations());
+    if labels.is_none() && annotations.is_none() {
+        return Vec::new();
+    }
+    let copied = json!({"metadata": {"name": "pod", "labels": labels, "annotations": annotations}});
+    validate_meta_create(&copied, false, |_| Vec::new()).to_vec()
 }
 
 fn bound(resource: &Resource, pod: &Value, binding: &Value) -> Result<Value, Status> {
@@ -144,4 +162,26 @@ fn bound(resource: &Resource, pod: &Value, binding: &Value) -> Result<Value, Sta
     let condition = json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null});
     conditions::set(&mut pod, condition, &format_time(Timestamp::now()));
     Ok(pod)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn binding_needs_a_valid_node_name_and_valid_labels() {
+        features::set(features::Features::of(KubernetesVersion::V1_37));
+        for (node, label, expected) in [
+            ("n", "a", ""),
+            ("N", "a", "target.name"),
+            ("n", "a b", "metadata.labels"),
+        ] {
+            let binding = json!({"metadata": {"labels": {"l": label}}, "target": {"name": node}});
+            let message = check(&binding)
+                .err()
+                .map(|status| status.message)
+                .unwrap_or_default();
+            assert_eq!(message.split(':').next(), Some(expected), "{message}");
+        }
+    }
 }

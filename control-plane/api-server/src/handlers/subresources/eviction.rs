@@ -5,9 +5,11 @@
 use std::sync::Arc;
 
 use admission::{DeleteOptions, Operation};
+use api_machinery::versions::since;
 use api_machinery::{
     LabelSelector, ObjectExt, ObjectMutExt, Reason, Status, StatusCause, Timestamp, format_time,
 };
+use features::KubernetesVersion;
 use http::StatusCode;
 use serde_json::{Value, json};
 
@@ -265,12 +267,17 @@ fn charge(budget: &mut Value, pod: &str) -> Result<(), Status> {
         .number(&["status", "disruptionsAllowed"])
         .unwrap_or(0);
     let forbidden = |why: String| {
-        Err(Status::forbidden(
-            "policy",
-            "poddisruptionbudget",
-            &name,
-            why,
-        ))
+        let status = Status::forbidden("policy", "poddisruptionbudget", &name, &why);
+        if !since(KubernetesVersion::V1_37) {
+            return Err(status);
+        }
+        Err(status.with_cause(StatusCause {
+            cause_type: "DisruptionBudget".into(),
+            message: format!(
+                "The disruption budget {name} does not allow evicting pods currently: {why}"
+            ),
+            ..StatusCause::default()
+        }))
     };
     if allowed < 0 {
         return forbidden("pdb disruptions allowed is negative".into());
@@ -346,4 +353,18 @@ fn violates(message: String, retry_after_seconds: i32) -> Status {
         field: String::new(),
     };
     Status::too_many_requests(why, retry_after_seconds).with_cause(cause)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forbidden_eviction_names_the_budget_as_its_cause() {
+        features::set(features::Features::of(KubernetesVersion::V1_37));
+        let mut budget = json!({"metadata": {"name": "b"}, "status": {"disruptionsAllowed": -1}});
+        let status = charge(&mut budget, "p").expect_err("refused");
+        let status = serde_json::to_value(status).expect("plain data");
+        assert_eq!(status["details"]["causes"][0]["reason"], "DisruptionBudget");
+    }
 }

@@ -3,12 +3,14 @@
 
 use std::borrow::Cow;
 
+use api_machinery::versions::since;
 use api_machinery::{ObjectExt, Status, go_quote};
 use auth::decode;
 use dialer::{AllowedAddress, Target, is_address_of, skip_verify_config};
+use features::KubernetesVersion;
 use http::header::LOCATION;
 use http::{HeaderValue, Method, StatusCode};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::node_connection;
 use crate::endpoints::body::RequestBody;
@@ -109,9 +111,23 @@ pub(super) async fn service(
     })?;
     let none =
         || Status::service_unavailable(format!("no endpoints available for service {name:?}"));
-    let endpoints = stored(core, cx, "endpoints", name)?.ok_or_else(none)?;
+    let slices = core.dialer.slices(&cx.info.namespace, name);
+    // Endpoints that a user wrote have no slices until they are mirrored.
+    let endpoints = if since(KubernetesVersion::V1_37) && !slices.is_empty() {
+        json!({"subsets": slices.iter().map(|slice| subset_of(slice)).collect::<Value>()})
+    } else {
+        stored(core, cx, "endpoints", name)?.ok_or_else(none)?
+    };
     let target = endpoint(core, cx, &endpoints, chosen.text(&["name"]))?.ok_or_else(none)?;
     send(core, cx, &requested, target, body).await
+}
+
+/// Returns the ports and ready addresses of an EndpointSlice as a subset of Endpoints.
+fn subset_of(slice: &Value) -> Value {
+    let endpoints = slice.list(&["endpoints"]).iter();
+    let ready = endpoints.filter(|endpoint| endpoint["conditions"]["ready"] != false);
+    let address = |endpoint: &Value| json!({"ip": endpoint["addresses"][0], "targetRef": endpoint["targetRef"]});
+    json!({"ports": slice["ports"], "addresses": ready.map(address).collect::<Value>()})
 }
 
 /// Picks a random endpoint of a Service's port. Only pods are eligible, because a user who may write endpoints could otherwise make the API
@@ -357,5 +373,14 @@ mod tests {
             let last = prefix.rsplit('/').next().unwrap_or_default();
             assert_eq!((last, rest), expect, "{path}");
         }
+    }
+
+    #[test]
+    fn only_ready_endpoints_of_a_slice_are_proxied_to() {
+        let endpoint = |ip: &str, ready: Value| json!({"addresses": [ip], "conditions": {"ready": ready}, "targetRef": {"name": ip}});
+        let slice = json!({"ports": [{"name": "a", "port": 80}],
+            "endpoints": [endpoint("1", json!(false)), endpoint("2", json!(null))]});
+        let expected = json!({"ports": slice["ports"], "addresses": [{"ip": "2", "targetRef": {"name": "2"}}]});
+        assert_eq!(subset_of(&slice), expected);
     }
 }

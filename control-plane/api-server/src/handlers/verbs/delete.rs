@@ -46,6 +46,9 @@ pub(super) async fn run(
     body: RequestBody,
 ) -> Result<Response, Status> {
     let options = options(cx, body).await?;
+    if options.ignores_read_errors {
+        return Box::pin(super::delete_unreadable::run(core, cx, resource, &options)).await;
+    }
     let deleted = delete_object(core, cx, resource, &cx.info.name, &options, &|_| Ok(())).await?;
     if deleted.removed && !resource.strategy_options.returns_deleted {
         return render::value(

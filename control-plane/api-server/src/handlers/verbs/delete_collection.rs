@@ -4,7 +4,7 @@ use api_machinery::Status;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::Value;
 
-use super::{delete, list};
+use super::{delete, delete_unreadable, list};
 use crate::endpoints::body::RequestBody;
 use crate::endpoints::{Context, Response, render};
 use crate::handlers::Core;
@@ -24,6 +24,10 @@ pub(super) async fn run(
     body: RequestBody,
 ) -> Result<Response, Status> {
     let options = delete::options(cx, body).await?;
+    if options.ignores_read_errors {
+        let why = "is not allowed with DELETECOLLECTION, try again after removing the option";
+        return Err(delete_unreadable::invalid_option(why));
+    }
     let (meta, objects) = list::read(core, cx, resource).await?;
     let options = &options;
     let deletes = objects.clone().into_iter().map(|object| async move {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_machinery::Status;
+use features::Gate;
 use futures::future::ready;
 use futures::stream;
 use http::StatusCode;
@@ -15,7 +16,7 @@ use rand::Rng;
 use super::watch_body::{WatchBody, WatchForm};
 use crate::endpoints::body::{ByteStream, ResponseBody};
 use crate::endpoints::websocket::{Messages, WebSocketClient};
-use crate::endpoints::{Context, Response};
+use crate::endpoints::{Context, Response, compression};
 use crate::handlers::Core;
 use crate::registry::Resource;
 use crate::storage::cache::ResumeError;
@@ -91,8 +92,15 @@ async fn response(
     (content_type, messages): (HeaderValue, Messages),
     events: ByteStream,
 ) -> Result<Response, Status> {
-    Ok(match WebSocketClient::of(cx).await? {
-        Some(client) => client.response(events, messages),
-        None => Response::new(StatusCode::OK, content_type, ResponseBody::Stream(events)),
-    })
+    if let Some(client) = WebSocketClient::of(cx).await? {
+        return Ok(client.response(events, messages));
+    }
+    let mut response = Response::new(StatusCode::OK, content_type, ResponseBody::Stream(events));
+    if cx.query.send_initial_events == Some(true)
+        && features::enabled(Gate::WatchListCompression)
+        && compression::is_accepted(&cx.headers)
+    {
+        compression::compress_stream(&mut response);
+    }
+    Ok(response)
 }

@@ -139,6 +139,8 @@ impl CrdInfo {
             cache: Some(self.cache.clone()),
             view: None,
             stored_type: None,
+            disabled_fields: Default::default(),
+            stale_fields: Default::default(),
             strategy_options: &validation::CUSTOM_RESOURCE_OPTIONS,
             types: Types::Custom(version.clone()),
             crd_state: Some(self.crd_state.clone()),
@@ -227,6 +229,7 @@ fn kind(spec: &Crd, version: &Version, stored: &Version, state: &str, prefix: &s
         selectable_fields: version.selectable_fields.clone(),
         field_selector_errors: FieldSelectorErrors::NotSupported,
         definition: Some(text(state)),
+        gate: None,
     }
 }
 

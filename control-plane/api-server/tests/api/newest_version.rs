@@ -1,0 +1,101 @@
+//! Tests of what the API server does only in the newest version of Kubernetes, and of its stored objects after a lowering.
+
+use api_client::Verb;
+use api_server::{MemoryStore, Op, Store, Txn};
+use features::{Features, KubernetesVersion};
+use serde_json::{Value, json};
+
+use crate::server::{Server, start_over};
+use crate::{MAPS, map};
+
+async fn start_at(version: KubernetesVersion, store: &MemoryStore) -> Server {
+    features::set(Features::of(version));
+    start_over(store.clone(), |_| Vec::new()).await
+}
+
+#[tokio::test]
+async fn only_an_unreadable_object_is_deleted_unsafely() {
+    let store = MemoryStore::default();
+    let server = start_at(KubernetesVersion::NEWEST, &store).await;
+    let key = "/registry/configmaps/default/broken";
+    let put = Op::Put {
+        key: key.into(),
+        value: "no object".into(),
+        lease: 0,
+    };
+    let txn = Txn {
+        then: vec![put],
+        ..Txn::default()
+    };
+    store.txn(txn).await.expect("stored");
+    let is_stored = async || store.get(key.as_bytes()).await.expect("read").0.is_some();
+    server
+        .post(MAPS, &map("intact", ""))
+        .await
+        .expect("created");
+    let delete = async |name: &str, mut options: Value| {
+        options["ignoreStoreReadErrorWithClusterBreakingPotential"] = true.into();
+        let outcome = server.delete(&format!("{MAPS}{name}"), &options).await;
+        outcome.map_or_else(|status| status.code, |_| 200)
+    };
+    assert_eq!(delete("/intact", json!({})).await, 409);
+    assert_eq!(delete("/missing", json!({})).await, 404);
+    assert_eq!(delete("", json!({})).await, 422);
+    assert_eq!(
+        delete("/broken", json!({"gracePeriodSeconds": 0})).await,
+        422
+    );
+    assert_eq!(delete("/broken", json!({"dryRun": ["All"]})).await, 200);
+    assert!(is_stored().await);
+    assert_eq!(delete("/broken", json!({})).await, 200);
+    assert!(!is_stored().await);
+    server
+        .post(MAPS, &map("broken", ""))
+        .await
+        .expect("the name is free");
+}
+
+#[tokio::test]
+async fn only_a_watch_that_begins_with_a_list_is_compressed() {
+    let server = start_at(KubernetesVersion::NEWEST, &MemoryStore::default()).await;
+    let list = "&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
+    for (query, coding, expected) in [
+        (list, "gzip", true),
+        (list, "identity", false),
+        ("", "gzip", false),
+    ] {
+        let request = format!(
+            "GET {MAPS}?watch=true{query} HTTP/1.1\r\nHost: a\r\nAccept-Encoding: {coding}\r\n\r\n"
+        );
+        let head = server.http(&request).await.0.to_lowercase();
+        assert!(head.starts_with("http/1.1 200"), "{head}");
+        assert_eq!(head.contains("content-encoding: gzip"), expected, "{head}");
+    }
+}
+
+#[tokio::test]
+async fn field_of_a_disabled_feature_is_dropped_without_an_error() {
+    let server = start_at(KubernetesVersion::V1_37, &MemoryStore::default()).await;
+    let mut pod = crate::pod("p");
+    pod["spec"]["volumes"] = json!([{"name": "v", "emptyDir": {"mode": 448}}]);
+    let path = "/api/v1/namespaces/default/pods?fieldValidation=Strict";
+    let created = server.post(path, &pod).await.expect("created");
+    assert_eq!(created["spec"]["volumes"][0]["emptyDir"], json!({}));
+}
+
+#[tokio::test]
+async fn object_with_a_report_of_a_later_version_can_be_patched_strictly() {
+    const NODES: &str = "/apis/storage.k8s.io/v1/csinodes";
+    let store = MemoryStore::default();
+    let later = start_at(KubernetesVersion::V1_37, &store).await;
+    let node = json!({"apiVersion": "storage.k8s.io/v1", "kind": "CSINode", "metadata": {"name": "n"}, "spec": {"drivers": []}});
+    assert_eq!(
+        later.post(NODES, &node).await.expect("created")["status"],
+        json!({})
+    );
+    let lowered = start_at(KubernetesVersion::V1_36, &store).await;
+    let path = format!("{NODES}/n?fieldValidation=Strict");
+    let patch = json!({"metadata": {"labels": {"a": "b"}}}).to_string();
+    let patched = lowered.raw(Verb::Patch, &path, "application/merge-patch+json", patch);
+    assert_eq!(patched.await.expect("patched").get("status"), None);
+}
