@@ -243,3 +243,10 @@ fn a_mutation_result_converts_to_json() {
     );
     assert!(matches!(value, Value::Message(_)));
 }
+
+#[test]
+fn set_differs_from_a_list_that_repeats_one_of_its_items() {
+    features::set(features::Features::of(features::KubernetesVersion::V1_37));
+    check("self.spec.names == ['a', 'a']", "Bool(false)");
+    check("self.spec.names == ['b', 'a']", "Bool(true)");
+}

@@ -56,7 +56,7 @@ pub(super) fn user_annotations(
         let (key, before) = (key.to_lowercase(), errors.len());
         names::qualified(&key, path, errors);
         if errors.len() == before && !key.contains('/') {
-            let why = r#"must be a domain-prefixed key (such as "acme.io/foo")"#;
+            let why = "must be a domain-prefixed key (such as \"acme.io/foo\")";
             errors.push(FieldError::invalid(path, key, why));
         }
     }

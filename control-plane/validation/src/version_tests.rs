@@ -144,6 +144,20 @@ fn devices_need_countable_ranges_and_names_with_one_slash() {
 }
 
 #[test]
+fn node_selector_of_a_device_has_one_term() {
+    let term = json!({"matchExpressions": [{"key": "a", "operator": "Exists"}]});
+    let spec = json!({"driver": "a.io", "perDeviceNodeSelection": true, "pool": {"name": "p", "resourceSliceCount": 1},
+        "devices": [{"name": "d", "nodeSelector": {"nodeSelectorTerms": [term, term]}}]});
+    let errors = || {
+        created(
+            strategy_for("resource.k8s.io", "ResourceSlice"),
+            json!({"spec": spec}),
+        )
+    };
+    check(errors, ["", "must have exactly one node selector term"]);
+}
+
+#[test]
 fn warnings_of_a_replication_controller_describe_its_new_template() {
     let controller = |generation: i64, selector: Value| json!({"metadata": {"generation": generation}, "spec": {"template": {"spec": {"nodeSelector": selector}}}});
     let old = controller(1, json!({"beta.kubernetes.io/os": "linux"}));

@@ -99,3 +99,10 @@ async fn object_with_a_report_of_a_later_version_can_be_patched_strictly() {
     let patched = lowered.raw(Verb::Patch, &path, "application/merge-patch+json", patch);
     assert_eq!(patched.await.expect("patched").get("status"), None);
 }
+
+#[tokio::test]
+async fn get_with_an_invalid_resource_version_is_a_bad_request() {
+    let server = start_at(KubernetesVersion::V1_37, &MemoryStore::default()).await;
+    let outcome = server.get(&format!("{MAPS}/a?resourceVersion=x")).await;
+    assert_eq!(outcome.expect_err("rejected").code, 400);
+}

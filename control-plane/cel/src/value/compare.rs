@@ -78,10 +78,11 @@ fn lists_equal(a: &List<'_>, b: &List<'_>, tracker: &mut CostTracker) -> Result<
     }
     // Sets and maps have no order.
     let present = a.iter().collect::<Result<Vec<_>, _>>()?;
+    let mut is_matched = vec![false; present.len()];
     for value in b.iter() {
         let value = value?;
         let mut found = false;
-        for own in &present {
+        for (own, is_matched) in present.iter().zip(&mut is_matched) {
             found = match kind {
                 ListKind::Map(keys) => {
                     same_keys(keys, own, &value, tracker)? && equal(own, &value, tracker)?
@@ -89,10 +90,23 @@ fn lists_equal(a: &List<'_>, b: &List<'_>, tracker: &mut CostTracker) -> Result<
                 _ => equal(own, &value, tracker)?,
             };
             if found {
+                *is_matched = true;
                 break;
             }
         }
         if !found {
+            return Ok(false);
+        }
+    }
+    // Items are left over if `b` has duplicates. Earlier versions overlook them.
+    for (own, _) in present
+        .iter()
+        .zip(is_matched)
+        .filter(|(_, is_matched)| !is_matched)
+    {
+        if features::current().version() >= features::KubernetesVersion::V1_37
+            && !in_list(own, b, tracker)?
+        {
             return Ok(false);
         }
     }

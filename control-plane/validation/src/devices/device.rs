@@ -1,6 +1,8 @@
 //! Validation of one device in a ResourceSlice.
 
-use api_machinery::{FieldError, FieldPath, ObjectExt};
+use api_machinery::versions::since;
+use api_machinery::{FieldError, FieldPath, ObjectExt, as_internal};
+use features::KubernetesVersion;
 use serde_json::Value;
 
 use super::attributes::{LISTS, attribute};
@@ -19,6 +21,22 @@ const ATTRIBUTE_VALUES_LIMIT: usize = 48;
 const TAINTS_LIMIT: usize = 16;
 const CONSUMED_SETS_LIMIT: usize = 2;
 const COUNTERS_LIMIT: usize = 32;
+
+/// Checks that a node selector has exactly one term, because the selectors of a claim's devices are joined into one.
+pub(super) fn one_term(selector: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+    if selector.list(&["nodeSelectorTerms"]).len() != 1 {
+        let shown = as_internal(
+            "[]core.NodeSelectorTerm",
+            selector.field(&["nodeSelectorTerms"]),
+        );
+        let detail = "must have exactly one node selector term";
+        errors.push(FieldError::invalid(
+            &path.child("nodeSelectorTerms"),
+            shown,
+            detail,
+        ));
+    }
+}
 
 /// Validates one device of a slice. `own_nodes` means that each device of the slice must say from which nodes it can be used.
 pub(super) fn device(
@@ -129,6 +147,9 @@ fn nodes(device: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     if let Some(selector) = device.field(&["nodeSelector"]) {
         reported.push("`nodeSelector`");
         node_selector(selector, false, &path.child("nodeSelector"), errors);
+        if since(KubernetesVersion::V1_37) {
+            one_term(selector, &path.child("nodeSelector"), errors);
+        }
     }
     match flag(device, "allNodes") {
         None => {}

@@ -1,11 +1,9 @@
 //! Validation of ResourceSlices, in which a driver publishes devices for one node or for several.
 
-use api_machinery::{
-    FieldError, FieldPath, ObjectExt, Timestamp, as_internal, format_time, go_quote,
-};
+use api_machinery::{FieldError, FieldPath, ObjectExt, Timestamp, format_time, go_quote};
 use serde_json::{Value, json};
 
-use super::device::{counters, device};
+use super::device::{counters, device, one_term};
 use super::{by, each_once, flag};
 use crate::RestStrategy;
 use crate::checks::Errors;
@@ -163,16 +161,7 @@ fn nodes(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
         reported.push("`nodeSelector`");
         let path = path.child("nodeSelector");
         node_selector(selector, false, &path, errors);
-        let terms = selector.list(&["nodeSelectorTerms"]);
-        if terms.len() != 1 {
-            let path = path.child("nodeSelectorTerms");
-            let detail = "must have exactly one node selector term";
-            let shown = as_internal(
-                "[]core.NodeSelectorTerm",
-                selector.field(&["nodeSelectorTerms"]),
-            );
-            errors.push(FieldError::invalid(&path, shown, detail));
-        }
+        one_term(selector, &path, errors);
     }
     for (field, shown) in [
         ("allNodes", "`allNodes`"),

@@ -4,7 +4,9 @@
 
 use std::sync::Arc;
 
-use api_machinery::Status;
+use api_machinery::versions::since;
+use api_machinery::{Status, go_quote};
+use features::KubernetesVersion;
 
 use crate::endpoints::{Context, Response, render};
 use crate::handlers::Core;
@@ -17,7 +19,16 @@ pub(super) async fn run(
     cx: &Context,
     resource: &Resource,
 ) -> Result<Response, Status> {
-    let read_revision = match cx.query.revision()? {
+    let stated = cx.query.revision().map_err(|invalid| {
+        if !since(KubernetesVersion::V1_37) {
+            return invalid;
+        }
+        Status::bad_request(format!(
+            "invalid resource version: {}",
+            go_quote(&cx.query.resource_version)
+        ))
+    });
+    let read_revision = match stated? {
         None => ReadRevision::Newest,
         Some(0) => ReadRevision::Any,
         Some(revision) => ReadRevision::NotOlderThan(revision),
