@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use tests::{
-    Machine, Network, Ufw, binary, cache, contains, eventually, firewall_commands, ready_nodes, run,
+    Kubectl, Machine, Network, Ufw, binary, cache, contains, eventually, firewall_commands,
+    ready_nodes, run,
 };
 
 /// The timeout for one step on a busy machine.
@@ -14,6 +15,19 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 fn preflight(machine: &Machine) -> Result<String> {
     let mut command = machine.host.command(binary()?);
     Ok(run(command.arg("check").args(&machine.arguments), "")?.stdout)
+}
+
+fn a_pod_reaches_the_api_and_the_agent(kubectl: &Kubectl, master: &Machine) -> Result<()> {
+    eventually("the pod is accepted", TIMEOUT, || {
+        kubectl.run("run client --image=xebec-example:1 --command -- sleep 3600")
+    })?;
+    let agent = format!("{} 10250", master.host.address);
+    for target in ["10.43.0.1 443", &agent] {
+        eventually(target, TIMEOUT, || {
+            kubectl.run(&format!("exec client -- nc -w 2 {target} -e true"))
+        })?;
+    }
+    Ok(())
 }
 
 #[test]
@@ -32,17 +46,7 @@ fn pods_reach_the_api_with_the_manuals_ufw_rules_and_a_check_detects_when_they_c
     sh(&commands)?;
     contains(&preflight(&master)?, "ok       firewall")?;
 
-    eventually("the pod is accepted", TIMEOUT, || {
-        kubectl.run("run client --image=xebec-example:1 --command -- sleep 3600")
-    })?;
-    for target in [
-        "10.43.0.1 443".to_owned(),
-        format!("{} 10250", master.host.address),
-    ] {
-        eventually(&target, TIMEOUT, || {
-            kubectl.run(&format!("exec client -- nc -w 2 {target} -e true"))
-        })?;
-    }
+    a_pod_reaches_the_api_and_the_agent(&kubectl, &master)?;
 
     let healthz = || sh("curl -s --noproxy '*' http://127.0.0.1:10248/healthz");
     sh("ufw insert 1 deny from 10.42.0.0/16")?;
@@ -103,5 +107,6 @@ fn the_manuals_firewalld_commands_are_those_of_xebec_check_and_open_the_ports() 
     contains(&preflight(&master)?, &format!("fix: {commands}\n"))?;
     firewalld(&master, &commands)?;
     connect()?;
-    contains(&preflight(&master)?, "ok       firewall")
+    contains(&preflight(&master)?, "ok       firewall")?;
+    a_pod_reaches_the_api_and_the_agent(&master.kubectl()?, &master)
 }
