@@ -11,6 +11,19 @@ use crate::family::IpFamily;
 /// The name of the bridge that pods are attached to.
 pub(crate) const BRIDGE: &str = "xebec0";
 
+/// The bit of the packet mark that asks for masquerading. kube-proxy uses the same bit.
+pub(crate) const MASQUERADE_MARK: u32 = 0x4000;
+
+/// The group of the DNS process, by which rules recognize its packets. systemd leaves this id unused.
+pub(crate) const DNS_GROUP: u32 = 65_531;
+
+/// Returns the address from which the DNS of the node with this podCIDR sends to the pods of other nodes, so that NetworkPolicies can tell
+/// it from the node. It is the last address. A small IPv6 range has none, because a pod may get its last address.
+pub(crate) fn dns_source(pod_cidr: IpNet) -> Option<IpAddr> {
+    let is_unused = pod_cidr.addr().is_ipv4() || pod_cidr.prefix_len() <= 96;
+    is_unused.then(|| pod_cidr.broadcast())
+}
+
 /// How Service rules reach the kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ProxyMode {

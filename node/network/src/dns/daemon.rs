@@ -18,8 +18,9 @@ use super::feed::{METRICS, READY, Update};
 use super::server::Server;
 use super::socket::Sockets;
 use super::{DnsError, metrics, probe};
+use crate::config::DNS_GROUP;
 
-/// The user and group `nobody`.
+/// The user `nobody`.
 const NOBODY: u32 = 65_534;
 /// How often a DNS process without an agent checks whether the node still has its address.
 const ORPHAN_PERIOD: Duration = Duration::from_secs(1);
@@ -118,6 +119,6 @@ fn standard_streams() -> std::io::Result<(Sockets, UnixStream)> {
 fn drop_privileges() -> nix::Result<()> {
     nix::sys::prctl::set_no_new_privs()?;
     setgroups(&[])?;
-    setgid(Gid::from_raw(NOBODY))?;
+    setgid(Gid::from_raw(DNS_GROUP))?;
     setuid(Uid::from_raw(NOBODY))
 }

@@ -7,6 +7,7 @@
 
 use super::plan::{Plan, Subnet};
 use super::{BRIDGE, sysctls};
+use crate::config::{DNS_GROUP, MASQUERADE_MARK, dns_source};
 use crate::error::NetworkError;
 use crate::family::IpFamily;
 use crate::kernel::nft;
@@ -73,9 +74,10 @@ fn table(subnet: &Subnet) -> String {
             ),
         ),
     };
+    let dns = dns_chain(subnet).unwrap_or_default();
     format!(
         r#"table {ip} {TABLE} {{
-  {own}
+  {own}{dns}
   chain forward {{
     type filter hook forward priority filter; policy accept;
     iifname "{BRIDGE}" ct state invalid drop
@@ -87,6 +89,21 @@ fn table(subnet: &Subnet) -> String {
 }}
 "#
     )
+}
+
+/// Renders the chain that gives the queries of the node's DNS to pods of other nodes their own source address. It runs before the service
+/// proxy would masquerade them. It clears the proxy's mark, which would otherwise apply to the tunnel's packet.
+fn dns_chain(subnet: &Subnet) -> Option<String> {
+    let source = subnet.cluster_dns.and(dns_source(subnet.pod_cidr))?;
+    let (ip, pods, cluster) = (subnet.family.nft(), subnet.pod_cidr, subnet.cluster_cidr);
+    let other_bits = !MASQUERADE_MARK;
+    Some(format!(
+        "
+  chain dns {{
+    type nat hook postrouting priority srcnat - 10; policy accept;
+    meta skgid {DNS_GROUP} {ip} daddr {cluster} {ip} daddr != {pods} meta mark set meta mark & {other_bits:#x} snat to {source} fully-random
+  }}"
+    ))
 }
 
 /// Applies the pod network's rules in one transaction.

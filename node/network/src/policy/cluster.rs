@@ -76,7 +76,7 @@ impl Cluster {
             }
             Update::PodDeleted(key) => self.unindex(key),
             Update::Namespace(Namespace { name, .. }) | Update::NamespaceDeleted(name) => {
-                // Its labels decide which egress rules let pods reach the cluster DNS.
+                // Its labels decide which rules select the cluster DNS.
                 let has_dns = *name == Pod::cluster_dns(Vec::new()).key.namespace;
                 self.changes.take_if(|_| has_dns);
                 if let Some(changes) = &mut self.changes {

@@ -233,7 +233,7 @@ impl<'a> Builder<'a> {
         if direction == Direction::Ingress && !blocks.is_empty() {
             // A block that has a node's address admits the node, whichever source its routes pick.
             let named = ranges::merged(blocks.clone());
-            for (node, alias) in self.cluster.aliases.iter() {
+            for (node, alias) in &self.cluster.aliases.of_nodes {
                 if IpFamily::of(*node) == family && ranges::contain(&named, ranges::number(*node)) {
                     blocks.push((ranges::number(*alias), ranges::number(*alias)));
                 }

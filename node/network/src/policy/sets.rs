@@ -110,6 +110,13 @@ impl AddressSet {
                 self.collect(ip, pod, owners, &mut elements);
             }
         }
+        // The queries that the built-in DNS forwards count as those of a CoreDNS pod.
+        if let Self::Peers(..) = self {
+            let dns = Pod::cluster_dns(Vec::new());
+            for ip in &owners.cluster.aliases.of_dns {
+                self.collect(*ip, &dns, owners, &mut elements);
+            }
+        }
         elements
     }
 }

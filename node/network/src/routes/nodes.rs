@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::publish::{Annotations, Published};
+use crate::config::dns_source;
 
 /// A node's pod CIDRs and addresses. `pod_cidr` and `address` are IPv4 if the node has IPv4, because version 0.2 reads these two from the
 /// checkpoint.
@@ -86,17 +87,25 @@ impl NodeNetwork {
     }
 }
 
-/// Pairs of a node's InternalIP and another address that the node itself sends from.
-pub(crate) type NodeAliases = Vec<(IpAddr, IpAddr)>;
+/// The addresses that nodes send from, beside their InternalIPs.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct NodeAliases {
+    /// Pairs of a node's InternalIP and another address that the node sends from.
+    pub(crate) of_nodes: Vec<(IpAddr, IpAddr)>,
+    /// The addresses from which the nodes' DNS processes send.
+    pub(crate) of_dns: Vec<IpAddr>,
+}
 
 /// Returns the additional source addresses of nodes: a node calls Services from the address of its bridge, and sends into a tunnel from the
 /// address of that device. A node that answers no probes is skipped, since it may have given these addresses to pods.
 pub(crate) fn aliases(nodes: &Nodes) -> NodeAliases {
-    let mut aliases = Vec::new();
+    let mut aliases = NodeAliases::default();
     for node in nodes
         .values()
         .filter(|node| node.annotations.answers_probes)
     {
+        let of_dns = Vec::from_iter(node.pod_cidrs().into_iter().filter_map(dns_source));
+        aliases.of_dns.extend(&of_dns);
         for own in once(&node.address).chain(&node.other_addresses) {
             let family = crate::IpFamily::of(*own);
             let of_pods = family
@@ -105,8 +114,9 @@ pub(crate) fn aliases(nodes: &Nodes) -> NodeAliases {
             let others = of_pods
                 .into_iter()
                 .flatten()
+                .chain(family.address(&of_dns))
                 .chain(family.address(&node.annotations.addresses));
-            aliases.extend(others.map(|alias| (*own, alias)));
+            aliases.of_nodes.extend(others.map(|alias| (*own, alias)));
         }
     }
     aliases

@@ -35,6 +35,34 @@ spec:
   ingress: [{from: [podSelector: {matchLabels: {app: api}}], ports: [port: http]}]
 ";
 
+const STUB_DOMAIN: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: zone}
+spec: {clusterIP: 10.43.0.53, selector: {app: zone}, ports: [{port: 53, targetPort: 8080}]}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: from-dns}
+spec:
+  podSelector: {matchLabels: {app: zone}}
+  ingress:
+  - from:
+    - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: kube-system}}
+      podSelector: {matchLabels: {k8s-app: kube-dns}}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: coredns-custom, namespace: kube-system}
+data:
+  zone.server: |
+    test:53 {
+      forward . 10.43.0.53 {
+        force_tcp
+      }
+    }
+";
+
 fn create_pod(kubectl: &Kubectl, name: &str, node: &str, script: &str) -> Result<String> {
     let pod = format!(
         "
@@ -126,6 +154,7 @@ fn policies_hold_across_nodes_from_the_first_packet_and_without_the_agent() -> R
     ensure!(!reaches(kubectl, "other", "db")?);
     denials_are_counted(kubectl)?;
     the_command_explains(kubectl, &db)?;
+    forwarded_queries_count_as_those_of_kube_dns(kubectl, &master)?;
 
     until(kubectl, "db", &other, true)?;
     let first = format!("timeout 2 wget -q -O - http://{other}:8080; echo ended; sleep 600");
@@ -142,6 +171,23 @@ fn policies_hold_across_nodes_from_the_first_packet_and_without_the_agent() -> R
     kubectl.run("delete networkpolicies --all")?;
     worker.spawn()?;
     until(kubectl, "other", &db, true)
+}
+
+/// A server on the worker that admits only `kube-dns` gets the queries of the master's DNS, but no other connection of the master.
+fn forwarded_queries_count_as_those_of_kube_dns(kubectl: &Kubectl, master: &Machine) -> Result<()> {
+    kubectl.run_with("apply -f -", STUB_DOMAIN)?;
+    let print =
+        "exec nc -ll -p 8080 -e dd bs=512 count=1 of=/tmp/received oflag=append conv=notrunc";
+    create_pod(kubectl, "zone", "worker", print)?;
+    address(kubectl, "zone")?;
+    let on_master = |script: &str| run(master.host.command("sh").args(["-c", script]), "");
+    eventually("the query arrives", WAIT_TIMEOUT, || {
+        on_master("timeout 2 busybox nslookup -type=a forwarded.test. 10.43.0.10")?;
+        kubectl.run("exec zone -- grep -q forwarded /tmp/received")
+    })?;
+    let connected = on_master("busybox nc -w 2 10.43.0.53 53 -e true && echo connected")?;
+    ensure!(connected.stdout.is_empty(), "the node counts as kube-dns");
+    Ok(())
 }
 
 fn denials_are_counted(kubectl: &Kubectl) -> Result<()> {

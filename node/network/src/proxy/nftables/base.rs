@@ -1,12 +1,10 @@
 //! The sets, hooks and chains of the proxy's table that do not depend on any Service.
 
 use super::rules;
+use crate::config::MASQUERADE_MARK;
 use crate::family::IpFamily;
 use crate::kernel::ruleset::Ruleset;
 use crate::proxy::ProxyConfig;
-
-/// The bit of the packet mark that asks for masquerading; the one that kube-proxy uses too.
-const MASQUERADE_MARK: &str = "0x4000";
 
 /// The table of an empty cluster.
 pub(super) fn base_rules(config: &ProxyConfig) -> Ruleset {
@@ -82,7 +80,7 @@ fn translation(set: &mut Ruleset, config: &ProxyConfig) {
 
 /// Adds the chains that masquerade the source address of some packets.
 fn masquerading(set: &mut Ruleset, config: &ProxyConfig) {
-    let (ip, mark) = (config.family().nft(), MASQUERADE_MARK);
+    let (ip, mark) = (config.family().nft(), format!("{MASQUERADE_MARK:#x}"));
     set.fixed_chain(
         "mark-masquerade",
         rules([format!("meta mark set meta mark or {mark}")]),
