@@ -13,16 +13,32 @@ use crate::request_client_cert::RequestClientCert;
 pub struct RequireClientCert {
     cas: TrustedCas,
     handshake: RequestClientCert,
+    is_mandatory: bool,
 }
 
 impl RequireClientCert {
     pub fn new(cas: TrustedCas) -> Self {
         let handshake = RequestClientCert::new(cas.subjects());
-        Self { cas, handshake }
+        Self {
+            cas,
+            handshake,
+            is_mandatory: true,
+        }
+    }
+
+    /// Also accepts clients without a certificate, as Go's `VerifyClientCertIfGiven` does.
+    #[must_use]
+    pub fn if_given(mut self) -> Self {
+        self.is_mandatory = false;
+        self
     }
 }
 
 impl ClientCertVerifier for RequireClientCert {
+    fn client_auth_mandatory(&self) -> bool {
+        self.is_mandatory
+    }
+
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.handshake.root_hint_subjects()
     }

@@ -10,12 +10,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
 use file_util::text_file;
+use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls::{RootCertStore, ServerConfig};
+use tls_verify::{RequireClientCert, TrustedCas};
 
 /// The files that etcd's flags name.
 #[derive(Clone, Debug, Default)]
@@ -50,21 +51,18 @@ impl TlsFiles {
     /// # Errors
     /// A file is missing, or does not hold what it should.
     pub fn server_config(&self) -> Result<Arc<ServerConfig>, TlsError> {
-        let unusable = |error: &dyn std::fmt::Display| TlsError::Unusable(error.to_string());
         let builder = match &self.trusted_ca_file {
             Some(path) => {
-                let mut roots = RootCertStore::empty();
-                for certificate in certificates(path)? {
-                    roots.add(certificate).map_err(|error| unusable(&error))?;
+                let cas = TrustedCas::new(certificates(path)?);
+                if cas.is_empty() {
+                    let reason = format!("{} contains no valid certificate", path.display());
+                    return Err(TlsError::Unusable(reason));
                 }
-                let verifier = WebPkiClientVerifier::builder(Arc::new(roots));
-                let verifier = if self.client_cert_auth {
-                    verifier
-                } else {
-                    verifier.allow_unauthenticated()
-                };
-                let verifier = verifier.build().map_err(|error| unusable(&error))?;
-                ServerConfig::builder().with_client_cert_verifier(verifier)
+                let mut verifier = RequireClientCert::new(cas);
+                if !self.client_cert_auth {
+                    verifier = verifier.if_given();
+                }
+                ServerConfig::builder().with_client_cert_verifier(Arc::new(verifier))
             }
             None if self.client_cert_auth => return Err(TlsError::NoCa),
             None => ServerConfig::builder().with_no_client_auth(),

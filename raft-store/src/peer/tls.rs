@@ -10,8 +10,8 @@ use async_trait::async_trait;
 use file_util::text_file;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::server::WebPkiClientVerifier;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, ServerConfig};
+use tls_verify::{CaVerifier, RequireClientCert, TrustedCas};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -83,20 +83,17 @@ impl PeerTls {
         Ok((chain, key))
     }
 
-    fn roots(&self) -> io::Result<Option<Arc<RootCertStore>>> {
+    /// Reads the members' CAs. They are trusted outside their validity too, so that an expired CA does not stop the cluster.
+    fn cas(&self) -> io::Result<Option<Vec<CertificateDer<'static>>>> {
         let Some(file) = &self.trusted_ca_file else {
             return Ok(None);
         };
-        let failed = |error: &dyn std::fmt::Display| {
-            invalid(format!("cannot use {}: {error}", file.display()))
-        };
-        let mut roots = RootCertStore::empty();
-        let certificates: Vec<_> =
-            pem(file, |text| CertificateDer::pem_slice_iter(text).collect())?;
-        for certificate in certificates {
-            roots.add(certificate).map_err(|error| failed(&error))?;
+        let cas: Vec<_> = pem(file, |text| CertificateDer::pem_slice_iter(text).collect())?;
+        if TrustedCas::new(cas.iter().cloned()).is_empty() {
+            let file = file.display();
+            return Err(invalid(format!("{file} contains no valid certificate")));
         }
-        Ok(Some(Arc::new(roots)))
+        Ok(Some(cas))
     }
 
     fn server(&self) -> io::Result<ServerConfig> {
@@ -104,11 +101,10 @@ impl PeerTls {
         let builder = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(invalid)?;
-        let builder = match (self.client_cert_auth, self.roots()?) {
-            (true, Some(roots)) => {
-                let verifier =
-                    WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
-                builder.with_client_cert_verifier(verifier.map_err(invalid)?)
+        let builder = match (self.client_cert_auth, self.cas()?) {
+            (true, Some(cas)) => {
+                let verifier = RequireClientCert::new(TrustedCas::new(cas).at_any_time());
+                builder.with_client_cert_verifier(Arc::new(verifier))
             }
             (true, None) => {
                 return Err(invalid(
@@ -121,13 +117,15 @@ impl PeerTls {
     }
 
     fn client(&self) -> io::Result<ClientConfig> {
-        let roots = self
-            .roots()?
+        let cas = self
+            .cas()?
             .ok_or_else(|| invalid("https between members needs --peer-trusted-ca-file"))?;
+        let verifier = CaVerifier::of_cluster(&cas).map_err(invalid)?;
         let builder = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(invalid)?
-            .with_root_certificates(roots);
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
         if self.cert_file.is_none() {
             return Ok(builder.with_no_client_auth());
         }

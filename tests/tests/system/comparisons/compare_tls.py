@@ -16,8 +16,6 @@ HERE = Path(__file__).parent
 # Hooks share the probes' client, and each server costs a container.
 OF_HOOKS = ["TLS 1.1", "suite CBC", "key RSA-1024", "certificate of version 1", "only HTTP/2", "folded header", "two lengths", "usual"]
 
-STORE_ACCEPTS = "root (expired|not valid yet|for servers|unknown critical extension|CA:FALSE|no basic constraints|path length 0)"
-STORE_REJECTS = "(intermediate|leaf) (for any usage|critical policies)|leaf version 1|.*CA:TRUE"
 DIFFERENCES = [
     Difference("RSA keys below 2048 bits", "(?!probe|hook).* RSA-1024", "rejected"),
     Difference("CBC cipher suites", ".*: suite CBC", "rejected"),
@@ -25,8 +23,6 @@ DIFFERENCES = [
     Difference("Critical policy constraints", ".*: intermediate critical policy constraints", "rejected"),
     Difference("A negative serial number", ".*: leaf negative serial number", "accepted"),
     Difference("The cluster's CA outside its validity", "agent: root (expired|not valid yet)", "accepted"),
-    Difference("Client certificates at `xebec store`", f"xebec store: ({STORE_ACCEPTS}|.* no keyCertSign)", "accepted"),
-    Difference("Client certificates at `xebec store`", f"xebec store: ({STORE_REJECTS})", "rejected"),
     Difference("Several spaces in the status line", ".*: two spaces in the status line", "rejected"),
     Difference("More than 1,000 headers", ".*: 1,200 headers", "rejected"),
     Difference("A header line without a colon", ".*: header without a colon", "accepted"),
