@@ -55,6 +55,7 @@ const MARKS: &[(&str, End)] = &[
     ),
     ("apiextensions.k8s.io/customresourcedefinitions", NoMark),
     ("apiregistration.k8s.io/apiservices", NoMark),
+    ("apiserver.k8s.io/unsafe-delete-ignore-read-error", NoMark),
     ("app.kubernetes.io/created-by", User),
     (
         "apps.kubernetes.io/pod-index",
@@ -211,6 +212,7 @@ const MARKS: &[(&str, End)] = &[
     ("kubernetes.io/job-controller", NoMark),
     ("kubernetes.io/kube-apiserver-client", NoMark),
     ("kubernetes.io/kube-apiserver-client-kubelet", NoMark),
+    ("kubernetes.io/kube-apiserver-serving", NoMark),
     ("kubernetes.io/kubelet-serving", NoMark),
     // Taken off by whoever wants the token to work again, else gone with its Secret.
     (
