@@ -30,6 +30,8 @@ need curl has curl
 # For the linters of scripts.
 need shellcheck has shellcheck
 need python3-pip python3 -m pip --version
+# A test mounts it into a pod.
+need python3 test -x /usr/bin/python3
 
 if [ "${#missing[@]}" -gt 0 ]; then
     install="apt-get install -y --no-install-recommends ${missing[*]}"

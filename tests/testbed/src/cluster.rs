@@ -35,6 +35,8 @@ const WITHOUT_NODE: [&str; 3] = [
 pub struct Cluster {
     directory: tempfile::TempDir,
     pub arguments: Vec<String>,
+    /// Further environment variables for the next start of the server.
+    pub environment: Vec<(String, String)>,
     port: u16,
     with_node: bool,
     /// The limit on open files for the server, or `None` to inherit the limit of the tests.
@@ -150,6 +152,7 @@ impl Cluster {
         let mut cluster = Self {
             directory,
             arguments,
+            environment: Vec::new(),
             port,
             with_node,
             open_files: None,
@@ -176,7 +179,7 @@ impl Cluster {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let folders = self.programs.iter().cloned();
         let path = std::env::join_paths(folders.chain(std::env::split_paths(&path)))?;
-        command.env("PATH", path);
+        command.env("PATH", path).envs(self.environment.clone());
         self.server = Some(Process::start(command.args(&self.arguments), &self.log())?);
         Ok(())
     }

@@ -9,6 +9,7 @@ mod eviction;
 mod full;
 mod gc;
 mod offline;
+mod pod_certificates;
 mod pods;
 mod proxy;
 mod runtime;

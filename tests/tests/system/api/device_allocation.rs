@@ -104,3 +104,45 @@ fn each_device_is_allocated_to_one_pod_even_after_a_crash() -> Result<()> {
     shows(&kubectl, "pod second", ".spec.nodeName", "n")?;
     shows(&kubectl, "quota q", ".status.used", "\"2\"")
 }
+
+#[test]
+fn a_taint_rule_previews_evictions_then_evicts_and_keeps_new_pods_away() -> Result<()> {
+    let cluster = Cluster::control_plane()?;
+    let kubectl = cluster.kubectl()?;
+    offer(&kubectl)?;
+    eventually("the service account", TIMEOUT, || {
+        kubectl.run("get serviceaccount default")
+    })?;
+    create(&kubectl, &[from_template("first")])?;
+    shows(&kubectl, "pod first", ".spec.nodeName", "n")?;
+    let rule = json!({"apiVersion": V1, "kind": "DeviceTaintRule", "metadata": {"name": "r"},
+        "spec": {"deviceSelector": {"driver": "example.com"}, "taint": {"key": "example.com/hot", "effect": "None"}}});
+    create(&kubectl, &[rule])?;
+    let why = ".status.conditions[*].message";
+    shows(
+        &kubectl,
+        "devicetaintrule r",
+        why,
+        "3 published devices selected. 1 allocated device selected.",
+    )?;
+
+    kubectl.run(
+        r#"patch devicetaintrule r --type=merge -p {"spec":{"taint":{"effect":"NoExecute"}}}"#,
+    )?;
+    shows(
+        &kubectl,
+        "pod first",
+        why,
+        "deleting due to NoExecute taint",
+    )?;
+    shows(
+        &kubectl,
+        "devicetaintrule r",
+        why,
+        "1 pod evicted since starting the controller",
+    )?;
+    create(&kubectl, &[from_template("second")])?;
+    shows(&kubectl, "pod second", why, "1 cannot allocate all claims")?;
+    kubectl.run("delete devicetaintrule r")?;
+    shows(&kubectl, "pod second", ".spec.nodeName", "n")
+}
