@@ -153,6 +153,26 @@ pub const CONDITIONS: &[(&str, &[&str], &str)] = &[
         "each stage replaces the one before; the last one leaves none",
     ),
     (
+        "control-plane/controllers/src/volumes/unused.rs",
+        &["Unused"],
+        "the controller, when the first pod uses a claim and when the last one ends",
+    ),
+    (
+        "control-plane/controllers/src/support/conditions.rs",
+        &[],
+        "sets what its callers name",
+    ),
+    (
+        "control-plane/controllers/src/storage_migration/status.rs",
+        &["Failed", "Running", "Succeeded"],
+        "a migration ends once, and Running then becomes false",
+    ),
+    (
+        "control-plane/controllers/src/devices/taint_eviction/rules.rs",
+        &["EvictionInProgress"],
+        "the controller, when the rule or the number of its pods changes",
+    ),
+    (
         "control-plane/structural/src/status.rs",
         &[
             "Established",
