@@ -85,8 +85,11 @@ async fn wait(options: &Options, version: KubernetesVersion) -> Result<Listing> 
             }
         }
         if listing.version == version {
+            // A master that has just started responds before it has a heartbeat, so one master at least must be done.
+            let is_begun = listing.masters.iter().any(|one| one.done);
             let awaited = listing.masters.iter();
-            let awaited = awaited.filter(|one| one.restarting || one.up && !one.done);
+            let awaited =
+                awaited.filter(|one| one.restarting || !one.done && (one.up || !is_begun));
             ensure_none("masters", awaited.map(|master| master.name.as_str()))?;
         }
         Ok(listing)
