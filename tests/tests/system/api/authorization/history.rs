@@ -43,6 +43,13 @@ async fn create_namespace(api: &Api) -> Result<()> {
             .await?
             .ok()?;
     }
+    // The authorizer learns of roles and bindings from watches. The owner's were written last.
+    let (owner, path) = (
+        Account::with(["owner".to_owned()]),
+        format!("{NAMESPACE}/configmaps"),
+    );
+    let list = || async { api.ask(&owner, "GET", &path, Value::Null).await?.ok() };
+    eventually_async("the bindings take effect", WAIT_TIMEOUT, list).await?;
     Ok(())
 }
 
