@@ -339,8 +339,7 @@ pub(crate) const ROWS: &[Row] = &[
         "pvc-protection-controller",
         4,
         crate::volumes::unused::start,
-    )
-    .behind(Gate::PersistentVolumeClaimUnusedSinceTime),
+    ),
     row(
         "kube-apiserver-serving-clustertrustbundle-publisher-controller",
         "kube-apiserver-serving-clustertrustbundle-publisher",

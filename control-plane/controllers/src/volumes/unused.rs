@@ -1,5 +1,8 @@
 //! The condition `Unused` of bound claims, whose transition time says since when no pod has used a claim.
 //!
+//! While its feature gate is off, the condition is removed. It would otherwise stay true for a claim that is used again, and users delete
+//! claims by it.
+//!
 //! Upstream: `pkg/controller/volume/pvcprotection`.
 
 use std::sync::Arc;
@@ -7,6 +10,7 @@ use std::sync::Arc;
 use api_client::storage::{BY_CLAIM, claim_keys, claim_names, is_made_for};
 use api_client::{Change, Informer, ObjectKey};
 use async_trait::async_trait;
+use features::Gate;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimCondition, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
@@ -16,10 +20,17 @@ use crate::error::Outcome;
 use crate::support::{Meta, is_terminal};
 
 const UNUSED: &str = "Unused";
+const REASON_USED: &str = "PodUsingPVC";
+const REASON_UNUSED: &str = "NoPodsUsingPVC";
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
-    let (claims, pods) = (context.informer(), context.informer::<Pod>());
+    let claims = context.informer::<PersistentVolumeClaim>();
     enqueue_on_change(&claims, queue);
+    if !features::enabled(Gate::PersistentVolumeClaimUnusedSinceTime) {
+        let context = context.clone();
+        return Arc::new(StaleConditions { context, claims });
+    }
+    let pods = context.informer::<Pod>();
     pods.add_index(BY_CLAIM, claim_keys);
     let keys = queue.clone();
     pods.on_change(move |change| {
@@ -62,6 +73,35 @@ impl Controller for UnusedClaims {
     }
 }
 
+struct StaleConditions {
+    context: Context,
+    claims: Informer<PersistentVolumeClaim>,
+}
+
+#[async_trait]
+impl Controller for StaleConditions {
+    async fn reconcile(&self, key: &ObjectKey) -> Outcome {
+        let claim = self.claims.get(key);
+        if let Some(changed) = claim.and_then(|claim| without_condition(&claim)) {
+            self.context.client.update_status(&changed).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the claim without this controller's condition, or `None` if it has none.
+fn without_condition(claim: &PersistentVolumeClaim) -> Option<PersistentVolumeClaim> {
+    let is_own = |condition: &PersistentVolumeClaimCondition| {
+        let reason = condition.reason.as_deref();
+        condition.type_ == UNUSED && matches!(reason, Some(REASON_USED | REASON_UNUSED))
+    };
+    let conditions = claim.status.as_ref()?.conditions.as_ref()?;
+    let index = conditions.iter().position(is_own)?;
+    let mut changed = claim.clone();
+    changed.status.as_mut()?.conditions.as_mut()?.remove(index);
+    Some(changed)
+}
+
 /// Returns whether the pod uses the claim or will use it. A pod that is not scheduled yet counts.
 fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
     let is_this = |(name, is_ephemeral): (std::borrow::Cow<'_, str>, bool)| {
@@ -79,13 +119,13 @@ fn with_condition(
     let (status, reason, message) = if is_used {
         (
             "False",
-            "PodUsingPVC",
+            REASON_USED,
             "A pod is currently referencing this PVC",
         )
     } else {
         (
             "True",
-            "NoPodsUsingPVC",
+            REASON_UNUSED,
             "No pods are currently referencing this PVC",
         )
     };
@@ -117,6 +157,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn only_the_condition_of_this_controller_is_removed() {
+        for (reason, expected) in [(REASON_UNUSED, Some(1)), ("OfAnOperator", None)] {
+            let conditions = json!([{"type": "Resizing", "status": "True"}, {"type": UNUSED, "status": "True", "reason": reason}]);
+            let claim = json!({"metadata": {}, "status": {"conditions": conditions}});
+            let changed = without_condition(&serde_json::from_value(claim).unwrap());
+            let left = changed.and_then(|claim| claim.status?.conditions);
+            assert_eq!(left.map(|left| left.len()), expected, "{reason}");
+        }
+    }
 
     #[test]
     fn only_a_bound_claim_gets_the_condition_and_only_when_its_use_changes() {
