@@ -1,12 +1,14 @@
 //! The manual's commands with the real ufw and firewalld, and the check that notices a firewall between pods and the API. Needs root.
 
+use std::fs::Permissions;
 use std::net::{SocketAddr, TcpStream};
+use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use tests::{
-    Kubectl, Machine, Network, Ufw, binary, cache, contains, eventually, firewall_commands,
-    ready_nodes, run,
+    Kubectl, Machine, Network, Process, Ufw, binary, cache, contains, eventually,
+    firewall_commands, ready_nodes, run,
 };
 
 /// The timeout for one step on a busy machine.
@@ -65,48 +67,63 @@ fn pods_reach_the_api_with_the_manuals_ufw_rules_and_a_check_detects_when_they_c
     })
 }
 
-/// A script that starts the firewalld below `$1` with its own bus and configuration, and defines `firewall-cmd` for it.
+/// A script that runs the firewalld below `$1` with its own configuration. The socket of its bus belongs to the network namespace.
 const FIREWALLD: &str = r#"root=$1
     for folder in run var/log etc/firewalld/zones; do mount -t tmpfs -o X-mount.mkdir tmpfs "$root/$folder"; done
     mount -t proc proc "$root/proc"; mount --bind /dev "$root/dev"
-    export DBUS_SYSTEM_BUS_ADDRESS=unix:path=/run/bus
     chroot "$root" dbus-daemon --session --address=$DBUS_SYSTEM_BUS_ADDRESS --fork
-    chroot "$root" firewalld --nofork --nopid >&2 &
-    firewall-cmd() { chroot "$root" firewall-cmd "$@"; }
-    for _ in $(seq 60); do ! firewall-cmd --state >&2 || break; done"#;
+    chroot "$root" firewalld --nofork --nopid"#;
+const BUS: &str = "DBUS_SYSTEM_BUS_ADDRESS=unix:abstract=firewalld";
 
 #[test]
-fn the_manuals_firewalld_commands_are_those_of_xebec_check_and_open_the_ports() -> Result<()> {
+fn the_manuals_firewalld_commands_are_those_of_xebec_check_and_pods_reach_the_api() -> Result<()> {
     let root = cache().context("no cache directory")?.join("firewalld");
     ensure!(
         root.exists(),
         "firewalld is missing: run scripts/setup-tests.sh"
     );
-    let network = Network::new()?;
+    let (network, programs) = (Network::new()?, tempfile::tempdir()?);
+    let program = programs.path().join("firewall-cmd");
+    let client = format!(
+        "#!/bin/sh\n{BUS} exec chroot '{}' /usr/bin/firewall-cmd \"$@\"\n",
+        root.display()
+    );
+    std::fs::write(&program, client)?;
+    std::fs::set_permissions(&program, Permissions::from_mode(0o755))?;
+    let path = format!("{}:{}", programs.path().display(), std::env::var("PATH")?);
+
     let mut master = Machine::prepare(binary()?, network.host(10)?, "server", "master", &[])?;
-    // Its rules stay when the namespace of its processes has ended.
-    let firewalld = |master: &Machine, script: &str| {
-        let mut command = master.host.command("unshare");
-        command.args(["--mount", "--pid", "--kill-child", "bash", "-ec"]);
-        run(
-            command
-                .args([&format!("{FIREWALLD}\n{script}"), "bash"])
-                .arg(&root),
-            "",
-        )?
-        .ok()
-    };
+    master.environment.push(("PATH".into(), path.clone()));
+    master.spawn()?;
+    let kubectl = master.kubectl()?;
     let api = SocketAddr::from((master.host.address, 6443));
     let connect = || TcpStream::connect_timeout(&api, Duration::from_secs(2));
-    master.spawn()?;
     eventually("the API listens", TIMEOUT, || Ok(connect()?))?;
-    firewalld(&master, "firewall-cmd --state")?;
+
+    let mut daemon = master.host.command("env");
+    daemon.args([
+        BUS,
+        "unshare",
+        "--mount",
+        "--pid",
+        "--kill-child",
+        "bash",
+        "-ec",
+        FIREWALLD,
+        "bash",
+    ]);
+    let _firewalld = Process::start(daemon.arg(&root), &programs.path().join("log"))?;
+    let sh = |script: &str| {
+        let mut command = master.host.command("sh");
+        run(command.args(["-ec", script]).env("PATH", &path), "")?.ok()
+    };
+    eventually("firewalld runs", TIMEOUT, || sh("firewall-cmd --state"))?;
     ensure!(connect().is_err(), "firewalld leaves the port open");
 
     let commands = firewall_commands(&network, "docs/requirements.md", "Open the firewall", 1)?;
     contains(&preflight(&master)?, &format!("fix: {commands}\n"))?;
-    firewalld(&master, &commands)?;
+    sh(&commands)?;
     connect()?;
     contains(&preflight(&master)?, "ok       firewall")?;
-    a_pod_reaches_the_api_and_the_agent(&master.kubectl()?, &master)
+    a_pod_reaches_the_api_and_the_agent(&kubectl, &master)
 }
