@@ -141,7 +141,9 @@ fn workloads_run_and_end_on_simulated_nodes() -> Result<()> {
 fn the_cluster_has_the_version_of_kubernetes_that_the_flag_names() -> Result<()> {
     let home = Home::new()?;
     let cluster = home.start("--kubernetes-version 1.36 --simulated-nodes 1")?;
-    shows(&cluster.kubectl, "get nodes", "v1.36.0+xebec")?;
+    let reported = "get nodes -o jsonpath={..kubeletVersion}";
+    let expected = concat!("v1.36.0+xebec.", env!("CARGO_PKG_VERSION"));
+    shows(&cluster.kubectl, reported, expected)?;
     tests::contains(&cluster.kubectl.run("version")?, "Server Version: v1.36")?;
     cluster.finish()?;
     let printed = run(
