@@ -74,7 +74,9 @@ async fn every_method_requires_an_authenticated_user() {
         let message: &[u8] = match method.name {
             _ if method.service == "grpc.health.v1.Health" => continue,
             "Authenticate" => continue,
-            "Range" | "Put" | "DeleteRange" | "Watch" | "Proclaim" | "Resign" => b"\n\x03\n\x01k",
+            "Range" | "RangeStream" | "Put" | "DeleteRange" | "Watch" | "Proclaim" | "Resign" => {
+                b"\n\x03\n\x01k"
+            }
             _ => b"",
         };
         let path = format!("/{}/{}", method.service, method.name);

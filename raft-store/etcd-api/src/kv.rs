@@ -9,6 +9,7 @@ use xebec_proto::etcdserverpb::kv_server::Kv;
 
 use crate::convert::{delete_request, put_request, range_request, txn_request};
 use crate::front::{Front, not_for_learners};
+use crate::range_stream;
 
 /// The store's calls, authorized as the caller.
 impl Front {
@@ -100,6 +101,8 @@ impl Front {
 
 #[tonic::async_trait]
 impl Kv for Front {
+    type RangeStreamStream = range_stream::Chunks;
+
     async fn range(
         &self,
         request: Request<pb::RangeRequest>,
@@ -107,6 +110,14 @@ impl Kv for Front {
         self.handle_range(request.into_inner())
             .await
             .map(Response::new)
+    }
+
+    async fn range_stream(
+        &self,
+        request: Request<pb::RangeRequest>,
+    ) -> Result<Response<Self::RangeStreamStream>, Status> {
+        let request = range_request(request.into_inner())?;
+        range_stream::start(self, request).await.map(Response::new)
     }
 
     async fn put(

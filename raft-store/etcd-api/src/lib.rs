@@ -35,6 +35,7 @@ mod methods;
 mod metrics;
 mod metrics_page;
 mod queue;
+mod range_stream;
 mod relay;
 mod require_leader;
 mod send;

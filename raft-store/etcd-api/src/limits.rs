@@ -9,6 +9,8 @@ pub const UNREAD_RESPONSES: usize = 256;
 pub const SMALL_RESPONSE_BYTES: usize = 4 * 1024;
 /// How long a client may leave a response, or a chunk of a long response, unread before sending is aborted.
 pub const UNREAD_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
+/// The number of `RangeStream` calls that a member serves at once. Further ones wait.
+pub const MAX_RANGE_STREAMS: usize = 256;
 
 /// The maximum number of watchers on one stream. Further watchers are rejected.
 pub const MAX_WATCHERS_PER_STREAM: usize = 100_000;

@@ -35,7 +35,7 @@ macro_rules! methods {
 
 /// Every method; its index here is its number in metrics.
 pub(crate) const METHODS: &[Method] = methods! {
-    "etcdserverpb.KV": Range Unary, Put Unary, DeleteRange Unary, Txn Unary, Compact Unary;
+    "etcdserverpb.KV": Range Unary, RangeStream ServerStream, Put Unary, DeleteRange Unary, Txn Unary, Compact Unary;
     "etcdserverpb.Watch": Watch BidiStream;
     "etcdserverpb.Lease": LeaseGrant Unary, LeaseRevoke Unary, LeaseKeepAlive BidiStream, LeaseTimeToLive Unary,
         LeaseLeases Unary;

@@ -27,6 +27,7 @@ macro_rules! requests {
 requests! {
     "etcdserverpb.KV/Range" pb::RangeRequest:
         r#"{"key":"YQ==","range_end":"Yg==","limit":"5","sort_order":"DESCEND","sort_target":1,"keys_only":true}"#;
+    "etcdserverpb.KV/RangeStream" pb::RangeRequest: r#"{"key":"YQ==","range_end":"AA==","revision":"7"}"#;
     "etcdserverpb.KV/Put" pb::PutRequest: r#"{"key":"YQ==","value":"MQ==","lease":"-7","prev_kv":true}"#;
     "etcdserverpb.KV/DeleteRange" pb::DeleteRangeRequest: r#"{"key":"YQ==","range_end":"AA==","prev_kv":true}"#;
     "etcdserverpb.KV/Txn" pb::TxnRequest:
