@@ -172,6 +172,7 @@ impl Security {
         let SecurityOptions {
             authentication,
             authorization,
+            admission,
             ..
         } = &self.options;
         let mut all = self.at_start.clone();
@@ -181,6 +182,7 @@ impl Security {
         );
         all.add("--token-auth-file", authentication.token_file.fingerprint());
         all.add("--authorization-config", authorization.fingerprint());
+        all.add("staticManifestsDir", admission.manifest_hashes());
         all.0
     }
 }

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use component_metrics::Component::ApiServer;
-use component_metrics::{CounterVec, HistogramVec};
+use component_metrics::{CounterVec, Gauge, GaugeVec, HistogramVec, Removable};
 
 /// The histogram buckets for a call's duration, in seconds. A webhook's timeout is at most 30 s.
 const BUCKETS: [f64; 8] = [0.005, 0.025, 0.1, 0.5, 1.0, 2.5, 10.0, 25.0];
@@ -43,6 +43,35 @@ static CHECKS: CounterVec<4> = ApiServer.counter(
         "enforcement_action",
     ],
 );
+/// The labels of reloads. `apiserver_id_hash` is empty, because API servers have no identity here.
+const RELOAD_LABELS: [&str; 3] = ["apiserver_id_hash", "plugin", "status"];
+static RELOADS: CounterVec<3> = ApiServer.counter(
+    "apiserver_manifest_admission_config_controller_automatic_reloads_total",
+    "Loads of admission manifests",
+    RELOAD_LABELS,
+);
+static LAST_RELOAD: GaugeVec<3> = ApiServer.gauge(
+    "apiserver_manifest_admission_config_controller_automatic_reload_last_timestamp_seconds",
+    "Time of the last load of admission manifests",
+    RELOAD_LABELS,
+);
+static MANIFESTS: Removable<Gauge, 3> = Removable::new(
+    ApiServer,
+    "apiserver_manifest_admission_config_controller_last_config_info",
+    "The hash of the admission manifests that are in effect",
+    ["apiserver_id_hash", "hash", "plugin"],
+    &[],
+);
+
+/// Counts an attempt to load a plugin's manifests. `hash` is that of the manifests in effect afterwards.
+pub(crate) fn reloaded(plugin: &str, is_valid: bool, hash: &str) {
+    let labels = ["", plugin, if is_valid { "success" } else { "failure" }];
+    RELOADS.with(labels).inc();
+    let now = jiff::Timestamp::now().as_second();
+    LAST_RELOAD.with(labels).set(now as f64);
+    MANIFESTS.with(["", hash, plugin]).set(1.0);
+    MANIFESTS.retain(|[_, other, of]| of != plugin || other == hash);
+}
 
 /// One call of a webhook.
 #[derive(Clone, Copy, Debug)]

@@ -21,6 +21,7 @@ mod extended_resource_toleration;
 mod external_ips;
 mod image_policy;
 mod limit_ranger;
+mod manifests;
 mod matching;
 mod namespace_lifecycle;
 mod node_restriction;

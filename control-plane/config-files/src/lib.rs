@@ -90,6 +90,29 @@ pub fn read(path: &Path) -> Result<String, ConfigError> {
     })
 }
 
+/// Reads the YAML and JSON files of a directory in the order of their names, without those of its subdirectories.
+fn read_directory(directory: &Path) -> Result<Vec<(PathBuf, String)>, ConfigError> {
+    let unreadable = |cause| ConfigError::Read {
+        path: directory.to_owned(),
+        cause,
+    };
+    let mut files = Vec::new();
+    for entry in directory.read_dir().map_err(unreadable)? {
+        let path = entry.map_err(unreadable)?.path();
+        let name = path.to_string_lossy().to_lowercase();
+        if [".yaml", ".yml", ".json"]
+            .iter()
+            .any(|end| name.ends_with(end))
+            && !path.is_dir()
+        {
+            let text = read(&path)?;
+            files.push((path, text));
+        }
+    }
+    files.sort();
+    Ok(files)
+}
+
 /// Resolves a path that is named in `file`. A relative path starts at that file's directory.
 pub fn beside(file: &Path, named: &Path) -> PathBuf {
     file.parent().unwrap_or(file).join(named)
@@ -104,14 +127,26 @@ pub fn parse(text: &str) -> Result<Value, ConfigError> {
 
 /// Parses the single document of a file. Empty documents, such as one after a final `---`, are ignored.
 pub fn single_document<T: DeserializeOwned + Default>(text: &str) -> Result<T, ConfigError> {
-    let mut documents = serde_saphyr::from_multiple(text).map_err(|error| {
-        // The other lines quote the file, which may hold credentials.
-        ConfigError::Syntax(error.to_string().lines().take(1).collect())
-    })?;
+    let mut documents = split(text)?;
     match documents.len() {
         0 | 1 => Ok(documents.pop().unwrap_or_default()),
         count => Err(ConfigError::Documents(count)),
     }
+}
+
+/// Parses each document of a file like [`parse`], without the empty ones.
+pub fn documents(text: &str) -> Result<Vec<Value>, ConfigError> {
+    let mut documents: Vec<Value> = split(text)?;
+    documents.retain(|document| !document.is_null());
+    documents.iter_mut().for_each(drop_nulls);
+    Ok(documents)
+}
+
+fn split<T: DeserializeOwned>(text: &str) -> Result<Vec<T>, ConfigError> {
+    serde_saphyr::from_multiple(text).map_err(|error| {
+        // The other lines quote the file, which may hold credentials.
+        ConfigError::Syntax(error.to_string().lines().take(1).collect())
+    })
 }
 
 fn drop_nulls(value: &mut Value) {

@@ -7,26 +7,37 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use aws_lc_rs::digest::{SHA256, digest};
 use health::Health;
 use parking_lot::Mutex;
 
-use crate::{ConfigError, fingerprint, read};
+use crate::{ConfigError, fingerprint, read, read_directory};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const FIX: &str =
     "correct the file; its last valid content stays in effect, but a restart would fail";
 
-/// A function that parses a configuration from the file's text, given the configuration that it replaces.
-type Parse<T> = dyn Fn(&str, Option<&T>) -> Result<T, ConfigError> + Send + Sync;
+/// The path and the text of each file of a configuration.
+type Files = Vec<(PathBuf, String)>;
+
+/// A function that parses a configuration from its files, given the configuration that it replaces.
+type Parse<T> = dyn Fn(&Files, Option<&T>) -> Result<T, ConfigError> + Send + Sync;
 
 /// The configuration in effect. All clones see a change.
 pub struct Reloadable<T>(Arc<Shared<T>>);
 
 struct Shared<T> {
     current: ArcSwap<T>,
-    /// The file content from which `current` was parsed.
-    text: Mutex<String>,
-    file: Option<(PathBuf, Box<Parse<T>>)>,
+    /// The files from which `current` was parsed.
+    files: Mutex<Files>,
+    source: Option<Source<T>>,
+}
+
+/// A file or a directory, and how it becomes a configuration.
+struct Source<T> {
+    path: PathBuf,
+    read: fn(&Path) -> Result<Files, ConfigError>,
+    parse: Box<Parse<T>>,
 }
 
 impl<T: 'static> Reloadable<T> {
@@ -34,8 +45,8 @@ impl<T: 'static> Reloadable<T> {
     pub fn fixed(value: T) -> Self {
         Self(Arc::new(Shared {
             current: ArcSwap::from_pointee(value),
-            text: Mutex::default(),
-            file: None,
+            files: Mutex::default(),
+            source: None,
         }))
     }
 
@@ -43,12 +54,34 @@ impl<T: 'static> Reloadable<T> {
         path: &Path,
         parse: impl Fn(&str, Option<&T>) -> Result<T, ConfigError> + Send + Sync + 'static,
     ) -> Result<Self, ConfigError> {
-        let text = read(path)?;
-        let value = parse(&text, None).map_err(|error| error.in_file(path))?;
+        Self::load(Source {
+            path: path.to_owned(),
+            read: |path| Ok(vec![(path.to_owned(), read(path)?)]),
+            parse: Box::new(move |files, previous| {
+                let (path, text) = &files[0];
+                parse(text, previous).map_err(|error| error.in_file(path))
+            }),
+        })
+    }
+
+    /// Opens a configuration that consists of all YAML and JSON files of a directory. The errors of `parse` must name their file.
+    pub fn open_directory(
+        path: &Path,
+        parse: impl Fn(&[(PathBuf, String)]) -> Result<T, ConfigError> + Send + Sync + 'static,
+    ) -> Result<Self, ConfigError> {
+        Self::load(Source {
+            path: path.to_owned(),
+            read: read_directory,
+            parse: Box::new(move |files, _| parse(files)),
+        })
+    }
+
+    fn load(source: Source<T>) -> Result<Self, ConfigError> {
+        let files = (source.read)(&source.path)?;
         Ok(Self(Arc::new(Shared {
-            current: ArcSwap::from_pointee(value),
-            text: Mutex::new(text),
-            file: Some((path.to_owned(), Box::new(parse))),
+            current: ArcSwap::from_pointee((source.parse)(&files, None)?),
+            files: Mutex::new(files),
+            source: Some(source),
         })))
     }
 
@@ -57,43 +90,70 @@ impl<T: 'static> Reloadable<T> {
     }
 
     pub fn has_file(&self) -> bool {
-        self.0.file.is_some()
+        self.0.source.is_some()
     }
 
     /// Returns the fingerprint of the file content that is in effect, or `None` if there is no file.
     pub fn fingerprint(&self) -> Option<String> {
-        self.has_file().then(|| fingerprint(&self.0.text.lock()))
+        let files = self.0.files.lock();
+        let texts = Vec::from_iter(files.iter().map(|(_, text)| text.as_str()));
+        self.has_file().then(|| fingerprint(&texts.join("\n")))
+    }
+
+    /// Returns the hash of the files that are in effect, as upstream's metrics show it for a directory. Without content it is empty.
+    pub fn hash(&self) -> String {
+        let files = self.0.files.lock();
+        let texts = files.iter().filter(|(_, text)| !text.is_empty());
+        let all = String::from_iter(texts.flat_map(|(_, text)| [text.as_str(), "\0"]));
+        if all.is_empty() {
+            return all;
+        }
+        format!("sha256:{}", hex::encode(digest(&SHA256, all.as_bytes())))
     }
 
     /// Reloads the file when it changes, and reports to the check `name`. Never returns.
     pub async fn watch(&self, health: &Health, name: &'static str) {
-        let Some((path, parse)) = &self.0.file else {
+        self.watch_with(health, name, |_| {}).await;
+    }
+
+    /// Like [`Self::watch`], and calls `reloaded` with `true` for each change that takes effect, and with `false` for each new error.
+    pub async fn watch_with(&self, health: &Health, name: &'static str, reloaded: impl Fn(bool)) {
+        let Some(source) = &self.0.source else {
             return std::future::pending().await;
         };
         let check = health.check(name, FIX);
-        let mut seen = None;
+        let (mut seen, mut last_error) = (None, None);
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let file = path.clone();
-            let Ok(text) = tokio::task::spawn_blocking(move || read(&file)).await else {
+            let (read, path) = (source.read, source.path.clone());
+            let Ok(files) = tokio::task::spawn_blocking(move || read(&path)).await else {
                 continue;
             };
             // Half of a file that is being written can be valid, and allow more than the whole.
-            let before = std::mem::replace(&mut seen, text.as_ref().ok().cloned());
-            if before == seen {
-                check.record(&text.and_then(|text| self.apply(path, parse, text)));
+            let before = std::mem::replace(&mut seen, files.as_ref().ok().cloned());
+            if before != seen {
+                continue;
             }
+            let outcome = files.and_then(|files| self.apply(source, files));
+            let error = outcome.as_ref().err().map(ToString::to_string);
+            if matches!(outcome, Ok(true)) || error.is_some() && error != last_error {
+                reloaded(outcome.is_ok());
+            }
+            last_error = error;
+            check.record(&outcome);
         }
     }
 
-    fn apply(&self, path: &Path, parse: &Parse<T>, text: String) -> Result<(), ConfigError> {
-        if *self.0.text.lock() != text {
-            let value = parse(&text, Some(&self.get())).map_err(|error| error.in_file(path))?;
+    /// Returns whether the files differed from those in effect.
+    fn apply(&self, source: &Source<T>, files: Files) -> Result<bool, ConfigError> {
+        let differs = *self.0.files.lock() != files;
+        if differs {
+            let value = (source.parse)(&files, Some(&self.get()))?;
             self.0.current.store(Arc::new(value));
-            *self.0.text.lock() = text;
-            tracing::info!(file = %path.display(), "reloaded configuration file");
+            *self.0.files.lock() = files;
+            tracing::info!(file = %source.path.display(), "reloaded configuration file");
         }
-        Ok(())
+        Ok(differs)
     }
 }
 
@@ -111,6 +171,6 @@ impl<T: Default + 'static> Default for Reloadable<T> {
 
 impl<T> fmt::Debug for Reloadable<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.file.as_ref().map(|(path, _)| path).fmt(f)
+        self.0.source.as_ref().map(|source| &source.path).fmt(f)
     }
 }

@@ -82,6 +82,7 @@ mod service_warnings;
 mod signers;
 mod size_limits;
 mod stateful_set;
+mod static_manifests;
 mod storage_class;
 mod storage_version_migration;
 mod strategy_options;
@@ -109,6 +110,7 @@ pub use pod_defaults::default_pod_level_resources;
 pub use pod_phase::is_pod_terminal;
 pub use resources::is_extended_resource_name;
 pub use size_limits::check_size_limits;
+pub use static_manifests::{STATIC_SUFFIX, reserved_name_error, reserved_name_warning};
 pub use strategy_options::{
     CUSTOM_RESOURCE_OPTIONS, GarbageCollectionPolicy, GenerationPolicy, NameFormat,
     StrategyOptions, metadata_checks, strategy_options_for,

@@ -35,10 +35,12 @@ pub(super) fn follower(
     living: &LivingMasters,
 ) -> Follower {
     let check = identified.health.check("kubernetes-version", "");
+    let admission = &identified.security.options.admission;
     Follower {
         store: store.clone(),
         name: identified.node_name.clone(),
         running: features::current(),
+        has_admission_manifests: admission.manifest_hashes().is_some(),
         current: settings.clone(),
         living: living.clone(),
         check,

@@ -1,5 +1,5 @@
-//! The writes that are exempt from webhooks and policies: those that configure them, and those that the control plane needs to keep running
-//! so that a bad configuration can be corrected.
+//! The writes that are exempt from webhooks and policies. Reviews are exempt from all. The stored ones also do not see the writes that
+//! configure them, nor those that the control plane needs to keep running so that a bad configuration can be corrected.
 
 use features::Gate;
 use validation::is_review;
@@ -13,16 +13,16 @@ const LOOPBACK_CLIENT: (&str, &str) = ("system:apiserver", "system:masters");
 const COMPONENTS: [&str; 2] = ["kube-scheduler", "kube-controller-manager"];
 
 pub(super) fn is_exempt_from_policies(write: &Attributes) -> bool {
-    is_exempt(write) || is_review(&write.group, &write.resource)
+    is_review(&write.group, &write.resource)
 }
 
 pub(super) fn is_exempt_from_webhooks(write: &Attributes) -> bool {
-    is_exempt(write)
-        || is_review(&write.group, &write.resource)
-            && features::enabled(Gate::ExcludeAdmissionWebhookVirtualResources)
+    is_review(&write.group, &write.resource)
+        && features::enabled(Gate::ExcludeAdmissionWebhookVirtualResources)
 }
 
-fn is_exempt(write: &Attributes) -> bool {
+/// Returns whether the write is exempt from stored webhooks and policies. Those from manifest files see it.
+pub(super) fn is_exempt(write: &Attributes) -> bool {
     write.group == CONFIGURATION || is_loopback_client(write) || is_heartbeat_lease(write)
 }
 

@@ -2,15 +2,19 @@
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/server/options/admission.go`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::path::{Path, PathBuf};
 
 use config_files::{
     APISERVER_CONFIG, ConfigError, beside, decode_kind, each, parse, read, require,
 };
+use futures::future::join_all;
+use health::Health;
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::manifests::{Manifests, Plugin};
 use super::{
     event_rate_limit, image_policy, pod_node_selector, pod_security, pod_toleration_restriction,
 };
@@ -86,7 +90,7 @@ struct PluginSpec {
 
 /// The enabled admission plugins and their configuration. The default is that of a server without flags. Options with the same effect have
 /// the same `Debug` form.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct AdmissionOptions {
     /// The plugins that are not in their default state.
     switched: BTreeSet<String>,
@@ -95,6 +99,22 @@ pub struct AdmissionOptions {
     pub(super) node_selectors: pod_node_selector::Configuration,
     pub(super) tolerations: pod_toleration_restriction::Configuration,
     pub(super) image_policy: Option<image_policy::Configuration>,
+    /// The manifests of webhooks and policies, by plugin.
+    manifests: BTreeMap<&'static str, Manifests>,
+}
+
+/// Masters of different versions compare this form. It leaves out the manifests, which change while a master runs.
+impl fmt::Debug for AdmissionOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AdmissionOptions")
+            .field("switched", &self.switched)
+            .field("pod_security", &self.pod_security)
+            .field("event_limits", &self.event_limits)
+            .field("node_selectors", &self.node_selectors)
+            .field("tolerations", &self.tolerations)
+            .field("image_policy", &self.image_policy)
+            .finish()
+    }
 }
 
 impl AdmissionOptions {
@@ -136,6 +156,22 @@ impl AdmissionOptions {
             )?;
         }
         Ok(options)
+    }
+
+    /// Returns the hash of the manifests in effect for each plugin that has a `staticManifestsDir`, or `None` if no plugin has one.
+    pub fn manifest_hashes(&self) -> Option<BTreeMap<&'static str, String>> {
+        let hashes = self.manifests.iter().map(|(name, one)| (*name, one.hash()));
+        (!self.manifests.is_empty()).then(|| hashes.collect())
+    }
+
+    /// Reloads manifests when they change, and reports what fails. Returns only if there are none.
+    pub async fn maintain(&self, health: &Health) {
+        let all = Vec::from_iter(self.manifests.values().map(|one| one.maintain(health)));
+        join_all(all).await;
+    }
+
+    pub(super) fn manifests_of(&self, plugin: &Plugin) -> Option<Manifests> {
+        self.manifests.get(plugin.name).cloned()
     }
 
     pub(super) fn is_enabled(&self, name: &str) -> bool {
@@ -226,10 +262,12 @@ impl AdmissionOptions {
                 self.image_policy = Some(image_policy::Configuration::decode(document, file)?)
             }
             _ => {
-                return Err(ConfigError::field(
-                    "kind",
-                    format!("no configuration of {plugin} is supported: remove this item"),
-                ));
+                let why = format!("no configuration of {plugin} is supported: remove this item");
+                let plugin =
+                    Plugin::named(plugin).ok_or_else(|| ConfigError::field("kind", why))?;
+                let manifests = Manifests::open(plugin, document)?;
+                self.manifests
+                    .extend(manifests.map(|one| (plugin.name, one)));
             }
         }
         Ok(())

@@ -21,6 +21,7 @@ use auth::Authorization;
 
 use super::AdmissionContext;
 use super::exempt::is_exempt_from_policies;
+use super::manifests::{MUTATING_POLICIES, VALIDATING_POLICIES};
 use crate::interfaces::{Admission, Attributes, ObjectInterfaces, Operation};
 use hooks::Hooks;
 
@@ -36,20 +37,26 @@ struct Shared {
 
 impl Shared {
     fn new(context: &AdmissionContext, is_mutating: bool) -> Self {
+        let plugin = if is_mutating {
+            &MUTATING_POLICIES
+        } else {
+            &VALIDATING_POLICIES
+        };
+        let manifests = context.options.manifests_of(plugin);
         Self {
             reader: context.reader.clone(),
             interfaces: context.interfaces.clone(),
             authorization: context.authorization.clone(),
-            hooks: Hooks::new(context.reader.clone(), is_mutating),
+            hooks: Hooks::new(context.reader.clone(), is_mutating, manifests),
         }
     }
 
     fn concerns(&self, write: &Attributes) -> bool {
-        !self.hooks.current().is_empty() && !is_exempt_from_policies(write)
+        !self.hooks.for_write(write).is_empty() && !is_exempt_from_policies(write)
     }
 
     fn may_match(&self, write: &Attributes) -> bool {
-        let hooks = self.hooks.current();
+        let hooks = self.hooks.for_write(write);
         hooks
             .iter()
             .any(|hook| hook.policy.criteria.may_match(write))
@@ -59,7 +66,7 @@ impl Shared {
 pub(super) struct MutatingPolicies(Shared);
 
 impl MutatingPolicies {
-    const NAME: &str = "MutatingAdmissionPolicy";
+    const NAME: &str = MUTATING_POLICIES.name;
 
     pub(super) fn new(context: &AdmissionContext) -> Self {
         Self(Shared::new(context, true))
@@ -81,7 +88,7 @@ impl Admission for MutatingPolicies {
     }
 
     async fn admit(&self, write: &mut Attributes) -> Result<(), Status> {
-        mutating::run(&self.0, &self.0.hooks.current(), write).await
+        mutating::run(&self.0, &self.0.hooks.for_write(write), write).await
     }
 }
 
@@ -96,7 +103,7 @@ impl ValidatingPolicies {
 #[async_trait]
 impl Admission for ValidatingPolicies {
     fn name(&self) -> &'static str {
-        "ValidatingAdmissionPolicy"
+        VALIDATING_POLICIES.name
     }
 
     fn reads_whole_object(&self, write: &Attributes) -> bool {
@@ -108,6 +115,6 @@ impl Admission for ValidatingPolicies {
     }
 
     async fn validate(&self, write: &Attributes) -> Result<(), Status> {
-        validating::run(&self.0, &self.0.hooks.current(), write).await
+        validating::run(&self.0, &self.0.hooks.for_write(write), write).await
     }
 }

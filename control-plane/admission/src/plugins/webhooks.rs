@@ -21,6 +21,7 @@ use auth::Authorization;
 
 use super::AdmissionContext;
 use super::exempt::is_exempt_from_webhooks;
+use super::manifests::{MUTATING_WEBHOOKS, Plugin, VALIDATING_WEBHOOKS};
 use crate::interfaces::{Admission, Attributes, ObjectInterfaces};
 use call::Dispatcher;
 use configuration::Configurations;
@@ -35,7 +36,12 @@ struct Shared {
 }
 
 impl Shared {
-    fn new(context: &AdmissionContext, step: &'static str, plural: &'static str) -> Self {
+    fn new(
+        context: &AdmissionContext,
+        plugin: &Plugin,
+        step: &'static str,
+        plural: &'static str,
+    ) -> Self {
         let reader = context.reader.clone();
         let servers = context.webhook_servers.clone();
         Self {
@@ -43,18 +49,23 @@ impl Shared {
             interfaces: context.interfaces.clone(),
             authorization: context.authorization.clone(),
             dispatcher: Dispatcher::new(step),
-            configurations: Configurations::new(reader, servers, plural),
+            configurations: Configurations::new(
+                reader,
+                servers,
+                plural,
+                context.options.manifests_of(plugin),
+            ),
         }
     }
 
     /// Returns whether any webhook is configured and the write is not exempt. Most clusters have few webhooks or none, so other writes skip
     /// all further work.
     fn concerns(&self, write: &Attributes) -> bool {
-        !self.configurations.current().is_empty() && !is_exempt_from_webhooks(write)
+        !self.configurations.for_write(write).is_empty() && !is_exempt_from_webhooks(write)
     }
 
     fn may_match(&self, write: &Attributes) -> bool {
-        let hooks = self.configurations.current();
+        let hooks = self.configurations.for_write(write);
         hooks.iter().any(|hook| hook.criteria.may_match(write))
     }
 }
@@ -62,11 +73,12 @@ impl Shared {
 pub(super) struct MutatingWebhooks(Shared);
 
 impl MutatingWebhooks {
-    pub(super) const NAME: &str = "MutatingAdmissionWebhook";
+    pub(super) const NAME: &str = MUTATING_WEBHOOKS.name;
 
     pub(super) fn new(context: &AdmissionContext) -> Self {
         Self(Shared::new(
             context,
+            &MUTATING_WEBHOOKS,
             "admit",
             "mutatingwebhookconfigurations",
         ))
@@ -88,7 +100,7 @@ impl Admission for MutatingWebhooks {
     }
 
     async fn admit(&self, write: &mut Attributes) -> Result<(), Status> {
-        let webhooks = self.0.configurations.current();
+        let webhooks = self.0.configurations.for_write(write);
         mutating::run(&self.0, &webhooks, write).await
     }
 }
@@ -98,14 +110,19 @@ pub(super) struct ValidatingWebhooks(Shared);
 impl ValidatingWebhooks {
     pub(super) fn new(context: &AdmissionContext) -> Self {
         let plural = "validatingwebhookconfigurations";
-        Self(Shared::new(context, "validating", plural))
+        Self(Shared::new(
+            context,
+            &VALIDATING_WEBHOOKS,
+            "validating",
+            plural,
+        ))
     }
 }
 
 #[async_trait]
 impl Admission for ValidatingWebhooks {
     fn name(&self) -> &'static str {
-        "ValidatingAdmissionWebhook"
+        VALIDATING_WEBHOOKS.name
     }
 
     fn reads_whole_object(&self, write: &Attributes) -> bool {
@@ -117,7 +134,7 @@ impl Admission for ValidatingWebhooks {
     }
 
     async fn validate(&self, write: &Attributes) -> Result<(), Status> {
-        let webhooks = self.0.configurations.current();
+        let webhooks = self.0.configurations.for_write(write);
         validating::run(&self.0, &webhooks, write).await
     }
 }

@@ -95,8 +95,12 @@ pub(crate) fn create(
     }
     check_size(resource, object, None)?;
     resource.strategy().validate_create(object, &mut errors);
+    let group = &resource.kind.group;
+    errors.extend(validation::reserved_name_error(group, object.name()));
     invalid(resource, object, errors)?;
-    Ok(resource.strategy().warnings(object, None))
+    let mut warnings = resource.strategy().warnings(object, None);
+    warnings.extend(validation::reserved_name_warning(group, object.name()));
+    Ok(warnings)
 }
 
 /// Prepares and validates an updated object. Both objects must have a `resourceVersion`.
@@ -123,6 +127,8 @@ pub(crate) fn update(
     let mut warnings = resource.strategy().ratchet_update(object, old, &mut errors);
     invalid(resource, object, errors)?;
     warnings.extend(resource.strategy().warnings(object, Some(old)));
+    let group = &resource.kind.group;
+    warnings.extend(validation::reserved_name_warning(group, object.name()));
     Ok(warnings)
 }
 

@@ -41,7 +41,8 @@ impl SecurityOptions {
     pub async fn maintain(&self, health: &Health) {
         tokio::join!(
             self.authentication.maintain(health),
-            AuthorizationConfiguration::maintain(&self.authorization, health)
+            AuthorizationConfiguration::maintain(&self.authorization, health),
+            self.admission.maintain(health)
         );
     }
 }

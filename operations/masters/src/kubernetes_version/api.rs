@@ -124,6 +124,12 @@ impl Api {
         let to = wanted.settings.kubernetes_version;
         let mut found = obstacles::machines(&self.store, &self.versions, to).await?;
         if to < from {
+            let members = super::members(&self.store);
+            found.extend(
+                wanted
+                    .rollout
+                    .obstacles(&members, wanted.settings.features()),
+            );
             found.extend(obstacles::objects(&self.store, &wanted.settings, from).await?);
         }
         Ok(found)

@@ -24,6 +24,8 @@ pub struct Follower {
     pub name: String,
     /// The features with which this master has started.
     pub running: Features,
+    /// Whether its admission configuration has a `staticManifestsDir`.
+    pub has_admission_manifests: bool,
     pub current: Current,
     pub living: LivingMasters,
     pub check: Check,
@@ -32,7 +34,12 @@ pub struct Follower {
 impl Follower {
     /// Records the features of this master, and so creates the record of a new cluster. [`Self::restart_due`] repeats a failed write.
     pub async fn announce(&self) {
-        let runs = self.update(|record| record.rollout.runs(&self.name, self.running));
+        let runs = self.update(|record| {
+            record.rollout.runs(&self.name, self.running);
+            record
+                .rollout
+                .set_manifests(&self.name, self.has_admission_manifests);
+        });
         if let Err(error) = runs.await {
             tracing::warn!(%error, "failed to record this master's version of Kubernetes; retrying");
         }
@@ -42,6 +49,11 @@ impl Follower {
     pub async fn restart_due(&self) {
         while let Err(error) = self.follow().await {
             tracing::debug!(%error, "failed to follow the cluster's version of Kubernetes; retrying");
+            let wanted = self.current.borrow().features();
+            if wanted != self.running {
+                let cause = format!("this master cannot change to Kubernetes {wanted}: {error}");
+                self.check.fail(cause);
+            }
             sleep(POLL).await;
         }
     }
@@ -54,9 +66,10 @@ impl Follower {
         let mut waits_since = None;
         loop {
             let (leads, view) = (self.store.leader().is_leader, self.view());
-            // The other masters must see this one's heartbeat before the next one leaves.
+            // The other masters must see this one's heartbeat before the next one leaves. A leader that cannot reach its own address, as
+            // behind NAT, does not count its own heartbeat.
             let has_heartbeat = self.living.borrow().contains_key(&self.name);
-            let is_seen = has_heartbeat || self.store.disk_status().is_low;
+            let is_seen = has_heartbeat || leads || self.store.disk_status().is_low;
             let record = self.update(|record| {
                 if is_seen {
                     self.take_turn(record, leads, &view);
@@ -86,6 +99,9 @@ impl Follower {
     /// Ends this master's previous turn, and takes the next one if the master is outdated and need not wait.
     fn take_turn(&self, record: &mut Record, leads: bool, view: &View) {
         record.rollout.serves(&self.name, self.running);
+        record
+            .rollout
+            .set_manifests(&self.name, self.has_admission_manifests);
         if !record.is_current(&self.name) && record.awaited_by(&self.name, leads, view).is_none() {
             record.rollout.restarting = Some(self.name.clone());
         }

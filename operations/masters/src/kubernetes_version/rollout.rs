@@ -3,9 +3,9 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use features::{Features, KubernetesVersion};
+use features::{Features, Gate, KubernetesVersion};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +24,8 @@ pub struct Rollout {
     pub(super) lowering: Option<Lowering>,
     /// The objects because of which the last lowering was undone.
     pub(super) undone_by: Vec<String>,
+    /// The masters that have last started with admission manifests.
+    with_manifests: BTreeSet<String>,
 }
 
 /// A lowering during which a master may still accept writes of the higher version.
@@ -66,6 +68,26 @@ impl Rollout {
         self.restarting.take_if(|holder| holder == master);
     }
 
+    /// Records whether `master` has started with admission manifests.
+    pub(super) fn set_manifests(&mut self, master: &str, has_them: bool) {
+        if has_them {
+            self.with_manifests.insert(master.to_owned());
+        } else {
+            self.with_manifests.remove(master);
+        }
+    }
+
+    /// Returns a line for each of the `members` whose configuration would not let it start with the features `to`.
+    pub(super) fn obstacles(&self, members: &[String], to: Features) -> Vec<String> {
+        let is_lacking = !to.enabled(Gate::ManifestBasedAdmissionControlConfig);
+        let masters = self.with_manifests.iter();
+        let masters = masters.filter(|master| is_lacking && members.contains(master));
+        let version = to.version();
+        Vec::from_iter(masters.map(|master| {
+            format!("master {master}: {version} lacks staticManifestsDir; remove it from the admission configuration, and restart the master")
+        }))
+    }
+
     pub(super) fn features_of(&self, master: &str) -> String {
         let recorded = self.running.get(master).cloned();
         recorded.unwrap_or_else(|| IMPLIED.to_string())
@@ -74,6 +96,7 @@ impl Rollout {
     /// Forgets what the masters did, because a restore has replaced them.
     pub(crate) fn forget_masters(&mut self) {
         self.running.clear();
+        self.with_manifests.clear();
         self.restarting = None;
         if let Some(lowering) = &mut self.lowering {
             lowering.checked.clear();

@@ -1,5 +1,6 @@
 //! Logins for teams, through kubectl, against an issuer and webhooks that the tests run.
 
+mod admission_manifests;
 mod masters;
 mod mistakes;
 mod oidc;

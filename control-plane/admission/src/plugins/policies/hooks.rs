@@ -10,6 +10,8 @@ use serde_json::Value;
 
 use super::GROUP;
 use super::policy::Policy;
+use crate::interfaces::Attributes;
+use crate::plugins::manifests::{self, Manifests, StaticHooks};
 use crate::plugins::matching::MatchResources;
 
 /// A binding's `validationActions`, which say what happens when a validation fails.
@@ -37,7 +39,7 @@ pub(super) struct Hook {
     pub bindings: Vec<Binding>,
 }
 
-pub(super) type AllHooks = Arc<[Hook]>;
+pub(super) type AllHooks = manifests::Compiled<Hook>;
 
 /// Compiled policies by name, with the resourceVersion that each was compiled from.
 type Compiled = HashMap<String, (String, Arc<Policy>)>;
@@ -49,10 +51,15 @@ pub(super) struct Hooks {
     bindings: &'static str,
     current: Memoized<AllHooks, 2>,
     compiled: Mutex<Compiled>,
+    from_files: StaticHooks<Hook>,
 }
 
 impl Hooks {
-    pub fn new(reader: Arc<dyn ObjectReader>, is_mutating: bool) -> Self {
+    pub fn new(
+        reader: Arc<dyn ObjectReader>,
+        is_mutating: bool,
+        manifests: Option<Manifests>,
+    ) -> Self {
         let (policies, bindings) = if is_mutating {
             (
                 "mutatingadmissionpolicies",
@@ -70,42 +77,53 @@ impl Hooks {
             policies,
             bindings,
             compiled: Mutex::default(),
+            from_files: StaticHooks::new(manifests),
         }
     }
 
-    /// The hooks as the cache has them now, in the order of the policies' names.
-    pub fn current(&self) -> AllHooks {
-        let prepare = || self.prepare(&mut self.compiled.lock()).into();
-        self.current.get(prepare)
-    }
-
-    fn prepare(&self, compiled: &mut Compiled) -> Vec<Hook> {
-        let mut bindings = self.reader.list(GROUP, self.bindings, None);
-        bindings.sort_by(|a, b| a.name().cmp(b.name()));
-        let mut by_policy: HashMap<&str, Vec<Binding>> = HashMap::new();
-        for object in &bindings {
-            let policy = object.text(&["spec", "policyName"]);
-            by_policy.entry(policy).or_default().push(binding(object));
-        }
-        let mut policies = self.reader.list(GROUP, self.policies, None);
-        policies.sort_by(|a, b| a.name().cmp(b.name()));
-        let before = std::mem::take(compiled);
-        let hooks = policies.iter().filter_map(|object| {
-            let bindings = by_policy.remove(object.name())?;
-            let version = object.text(&["metadata", "resourceVersion"]);
-            let known = before
-                .get(object.name())
-                .filter(|(known, _)| known == version);
-            let policy = match known {
-                Some((_, policy)) => policy.clone(),
-                None => Arc::new(Policy::new(object)),
-            };
-            let entry = (version.to_owned(), policy.clone());
-            compiled.insert(object.name().to_owned(), entry);
-            Some(Hook { policy, bindings })
+    /// The hooks of the manifests and of the cache that see this write, each in the order of the policies' names.
+    pub fn for_write(&self, write: &Attributes) -> AllHooks {
+        let stored = self.current.get(|| {
+            let policies = self.reader.list(GROUP, self.policies, None);
+            let bindings = self.reader.list(GROUP, self.bindings, None);
+            prepare(policies, bindings, &mut self.compiled.lock())
         });
-        hooks.collect()
+        self.from_files.for_write(write, stored, |objects| {
+            let objects = objects.iter().cloned();
+            let (bindings, policies) = objects.partition(|one| one.kind().ends_with("Binding"));
+            prepare(policies, bindings, &mut Compiled::new())
+        })
     }
+}
+
+fn prepare(
+    mut policies: Vec<Arc<Value>>,
+    mut bindings: Vec<Arc<Value>>,
+    compiled: &mut Compiled,
+) -> AllHooks {
+    bindings.sort_by(|a, b| a.name().cmp(b.name()));
+    let mut by_policy: HashMap<&str, Vec<Binding>> = HashMap::new();
+    for object in &bindings {
+        let policy = object.text(&["spec", "policyName"]);
+        by_policy.entry(policy).or_default().push(binding(object));
+    }
+    policies.sort_by(|a, b| a.name().cmp(b.name()));
+    let before = std::mem::take(compiled);
+    let hooks = policies.iter().filter_map(|object| {
+        let bindings = by_policy.remove(object.name())?;
+        let version = object.text(&["metadata", "resourceVersion"]);
+        let known = before
+            .get(object.name())
+            .filter(|(known, _)| known == version);
+        let policy = match known {
+            Some((_, policy)) => policy.clone(),
+            None => Arc::new(Policy::new(object)),
+        };
+        let entry = (version.to_owned(), policy.clone());
+        compiled.insert(object.name().to_owned(), entry);
+        Some(Arc::new(Hook { policy, bindings }))
+    });
+    hooks.collect()
 }
 
 fn binding(object: &Value) -> Binding {

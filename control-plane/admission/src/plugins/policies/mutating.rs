@@ -3,6 +3,7 @@
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/policy/mutating`.
 
 use std::fmt::Display;
+use std::sync::Arc;
 
 use api_machinery::{
     JsonPatch, ObjectExt, PatchError, Reason, Status, StatusCause, strict_decoding_message,
@@ -79,7 +80,7 @@ impl Failures {
 /// Fails if a policy that does not ignore failures fails, or if a policy produces an invalid object of the kind.
 pub(super) async fn run(
     shared: &Shared,
-    hooks: &[Hook],
+    hooks: &[Arc<Hook>],
     write: &mut Attributes,
 ) -> Result<(), Status> {
     let mut failures = Failures::default();

@@ -33,7 +33,7 @@ pub(super) type Selected<'h> = Result<Invocation<'h>, Misconfigured<'h>>;
 /// Returns the invocations of all policies that match the write, in order.
 pub(super) async fn select<'h>(
     shared: &Shared,
-    hooks: &'h [Hook],
+    hooks: &'h [Arc<Hook>],
     write: &Attributes,
     lookups: &Lookups<'_>,
 ) -> Vec<Selected<'h>> {

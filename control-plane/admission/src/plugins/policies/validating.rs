@@ -3,6 +3,7 @@
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/policy/validating`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use api_machinery::versions::since;
 use api_machinery::{Reason, Status, StatusCause};
@@ -99,7 +100,11 @@ impl Findings {
 /// # Errors
 ///
 /// Returns the first denial.
-pub(super) async fn run(shared: &Shared, hooks: &[Hook], write: &Attributes) -> Result<(), Status> {
+pub(super) async fn run(
+    shared: &Shared,
+    hooks: &[Arc<Hook>],
+    write: &Attributes,
+) -> Result<(), Status> {
     let lookups = Lookups::new(&*shared.reader, &*shared.interfaces);
     let mut findings = Findings::default();
     let mut versioned_cache = VersionedAttributesCache::default();

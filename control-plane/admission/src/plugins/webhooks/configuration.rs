@@ -12,7 +12,9 @@ use serde_json::Value;
 use validation::ExpressionCompiler;
 
 use super::review::ReviewVersion;
+use crate::interfaces::Attributes;
 use crate::plugins::expression::Conditions;
+use crate::plugins::manifests::{Compiled, Manifests, StaticHooks};
 use crate::plugins::matching::MatchResources;
 use crate::webhook::{WebhookServer, WebhookServers};
 
@@ -42,7 +44,7 @@ pub(super) struct Webhook {
 }
 
 /// All webhooks of one kind of configuration, in the order in which they are called.
-pub(super) type Webhooks = Arc<[Webhook]>;
+pub(super) type Webhooks = Compiled<Webhook>;
 
 /// The current webhook configurations, compiled.
 pub(super) struct Configurations {
@@ -50,6 +52,7 @@ pub(super) struct Configurations {
     servers: Arc<WebhookServers>,
     plural: &'static str,
     prepared: Memoized<Webhooks, 1>,
+    from_files: StaticHooks<Webhook>,
 }
 
 impl Configurations {
@@ -57,24 +60,30 @@ impl Configurations {
         reader: Arc<dyn ObjectReader>,
         servers: Arc<WebhookServers>,
         plural: &'static str,
+        manifests: Option<Manifests>,
     ) -> Self {
         Self {
             prepared: Memoized::new(&*reader, GROUP, [plural]),
+            from_files: StaticHooks::new(manifests),
             reader,
             servers,
             plural,
         }
     }
 
-    /// The webhooks as the cache has them now.
-    pub fn current(&self) -> Webhooks {
-        self.prepared.get(|| self.prepare().into())
+    /// The webhooks of the manifests and of the cache that see this write.
+    pub fn for_write(&self, write: &Attributes) -> Webhooks {
+        let stored = self.prepared.get(|| {
+            let mut configurations = self.reader.list(GROUP, self.plural, None);
+            configurations.sort_by(|a, b| a.name().cmp(b.name()));
+            self.prepare(&configurations, "")
+        });
+        let compile = |objects: &[Arc<Value>]| self.prepare(objects, "manifest/");
+        self.from_files.for_write(write, stored, compile)
     }
 
-    fn prepare(&self) -> Vec<Webhook> {
+    fn prepare(&self, configurations: &[Arc<Value>], id_prefix: &str) -> Webhooks {
         let expressions = ExpressionCompiler::of_webhook();
-        let mut configurations = self.reader.list(GROUP, self.plural, None);
-        configurations.sort_by(|a, b| a.name().cmp(b.name()));
         let prepared = configurations.iter().flat_map(|configuration| {
             let mut names: HashMap<&str, usize> = HashMap::new();
             let webhooks = configuration.list(&["webhooks"]).iter();
@@ -82,7 +91,9 @@ impl Configurations {
                 .map(|webhook| {
                     let count = names.entry(webhook.text(&["name"])).or_default();
                     *count += 1;
-                    self.webhook(configuration.name(), *count - 1, webhook, &expressions)
+                    let (owner, name) = (configuration.name(), webhook.text(&["name"]));
+                    let id = format!("{id_prefix}{owner}/{name}/{}", *count - 1);
+                    Arc::new(self.webhook(owner, id, webhook, &expressions))
                 })
                 .collect::<Vec<_>>()
         });
@@ -92,7 +103,7 @@ impl Configurations {
     fn webhook(
         &self,
         configuration: &str,
-        number: usize,
+        id: String,
         webhook: &Value,
         expressions: &ExpressionCompiler,
     ) -> Webhook {
@@ -103,7 +114,7 @@ impl Configurations {
         Webhook {
             name: name.to_owned(),
             configuration: configuration.to_owned(),
-            id: format!("{configuration}/{name}/{number}"),
+            id,
             criteria: MatchResources::of_webhook(webhook),
             conditions: Conditions::new(webhook.list(&["matchConditions"]), expressions),
             ignores_failures: webhook.text(&["failurePolicy"]) == "Ignore",

@@ -2,6 +2,8 @@
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/webhook/mutating`.
 
+use std::sync::Arc;
+
 use api_machinery::{JsonPatch, Status, go_quote};
 use serde_json::{Value, json};
 
@@ -26,7 +28,7 @@ const LARGE_PATCH_BYTES: usize = 64 << 10;
 /// Returns the first denial, or the error of a webhook whose failure is not ignored.
 pub(super) async fn run(
     shared: &Shared,
-    webhooks: &[Webhook],
+    webhooks: &[Arc<Webhook>],
     write: &mut Attributes,
 ) -> Result<(), Status> {
     write.reinvocation.enter(PLUGIN, write.object.as_ref());

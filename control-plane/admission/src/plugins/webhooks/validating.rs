@@ -2,6 +2,8 @@
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/webhook/validating`.
 
+use std::sync::Arc;
+
 use api_machinery::Status;
 use futures::future::join_all;
 
@@ -18,7 +20,7 @@ use crate::plugins::versioned_attributes::VersionedAttributesCache;
 /// Returns the first denial, or the error of a webhook whose failure is not ignored.
 pub(super) async fn run(
     shared: &Shared,
-    webhooks: &[Webhook],
+    webhooks: &[Arc<Webhook>],
     write: &Attributes,
 ) -> Result<(), Status> {
     let interfaces = &*shared.interfaces;

@@ -119,3 +119,19 @@ fn a_restore_brings_the_version_of_its_snapshot() {
         assert!(record.rollout.is_empty());
     }
 }
+
+#[test]
+fn admission_manifests_of_a_member_prevent_a_lowering() {
+    let [old, new] = [KubernetesVersion::V1_36, KubernetesVersion::V1_37].map(Features::of);
+    let (members, mut rollout) = (["a".to_owned(), "b".to_owned()], Rollout::default());
+    for master in ["a", "b", "removed"] {
+        rollout.set_manifests(master, true);
+    }
+    rollout.set_manifests("b", false);
+    let found = rollout.obstacles(&members, old);
+    assert!(
+        found.len() == 1 && found[0].starts_with("master a: "),
+        "{found:?}"
+    );
+    assert!(rollout.obstacles(&members, new).is_empty());
+}

@@ -1,0 +1,175 @@
+//! Webhooks and policies from the files in `staticManifestsDir`. They run before the stored ones, and also see the writes that are exempt
+//! from those. `objects` decodes and validates the files.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/manifest`.
+
+mod objects;
+#[cfg(test)]
+mod tests;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use config_files::{ConfigError, Reloadable, decode_kind, require};
+use features::Gate;
+use health::Health;
+use parking_lot::Mutex;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::exempt::is_exempt;
+use crate::interfaces::Attributes;
+use crate::metrics;
+
+const FIELD: &str = "staticManifestsDir";
+const WEBHOOK_CONFIGURATION: &str = "WebhookAdmissionConfiguration";
+
+/// A plugin that can read manifests.
+pub(super) struct Plugin {
+    pub name: &'static str,
+    /// The kind of the plugin's configuration.
+    configuration: &'static str,
+    /// The kinds that its manifests may hold.
+    kinds: &'static [&'static str],
+    /// The name of its health check.
+    check: &'static str,
+}
+
+pub(super) const MUTATING_WEBHOOKS: Plugin = Plugin {
+    name: "MutatingAdmissionWebhook",
+    configuration: WEBHOOK_CONFIGURATION,
+    kinds: &["MutatingWebhookConfiguration"],
+    check: "mutating-webhook-manifests",
+};
+pub(super) const VALIDATING_WEBHOOKS: Plugin = Plugin {
+    name: "ValidatingAdmissionWebhook",
+    configuration: WEBHOOK_CONFIGURATION,
+    kinds: &["ValidatingWebhookConfiguration"],
+    check: "validating-webhook-manifests",
+};
+pub(super) const MUTATING_POLICIES: Plugin = Plugin {
+    name: "MutatingAdmissionPolicy",
+    configuration: "MutatingAdmissionPolicyConfiguration",
+    kinds: &["MutatingAdmissionPolicy", "MutatingAdmissionPolicyBinding"],
+    check: "mutating-policy-manifests",
+};
+pub(super) const VALIDATING_POLICIES: Plugin = Plugin {
+    name: "ValidatingAdmissionPolicy",
+    configuration: "ValidatingAdmissionPolicyConfiguration",
+    kinds: &[
+        "ValidatingAdmissionPolicy",
+        "ValidatingAdmissionPolicyBinding",
+    ],
+    check: "validating-policy-manifests",
+};
+
+impl Plugin {
+    pub fn named(name: &str) -> Option<&'static Self> {
+        let all = [
+            &MUTATING_WEBHOOKS,
+            &VALIDATING_WEBHOOKS,
+            &MUTATING_POLICIES,
+            &VALIDATING_POLICIES,
+        ];
+        all.into_iter().find(|plugin| plugin.name == name)
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct Configuration {
+    static_manifests_dir: PathBuf,
+    kube_config_file: String,
+}
+
+/// The valid and defaulted objects of a directory, sorted by name.
+type Objects = Vec<Arc<Value>>;
+
+/// The manifests of one plugin.
+#[derive(Clone)]
+pub(super) struct Manifests {
+    plugin: &'static Plugin,
+    objects: Reloadable<Objects>,
+}
+
+impl Manifests {
+    /// Decodes a plugin's configuration, and loads the directory that it names, if any.
+    pub fn open(plugin: &'static Plugin, document: Value) -> Result<Option<Self>, ConfigError> {
+        let versions = ["apiserver.config.k8s.io/v1"];
+        let configuration: Configuration = decode_kind(document, plugin.configuration, &versions)?;
+        require(
+            configuration.kube_config_file.is_empty(),
+            "kubeConfigFile",
+            "credentials for admission webhooks are not supported: remove this field",
+        )?;
+        let directory = configuration.static_manifests_dir;
+        if directory.as_os_str().is_empty() {
+            return Ok(None);
+        }
+        let features = features::current();
+        require(
+            features.enabled(Gate::ManifestBasedAdmissionControlConfig),
+            FIELD,
+            format!(
+                "Kubernetes {features} lacks ManifestBasedAdmissionControlConfig: remove this field until you have raised the cluster's version"
+            ),
+        )?;
+        require(directory.is_absolute(), FIELD, "must be an absolute path")?;
+        let objects = Reloadable::open_directory(&directory, |files| objects::load(plugin, files));
+        let objects = objects.map_err(|error| ConfigError::field(FIELD, error))?;
+        Ok(Some(Self { plugin, objects }))
+    }
+
+    /// Returns a digest of the files that are in effect.
+    pub fn hash(&self) -> String {
+        self.objects.hash()
+    }
+
+    /// Reloads the directory when it changes. Never returns.
+    pub async fn maintain(&self, health: &Health) {
+        let report = |is_valid| metrics::reloaded(self.plugin.name, is_valid, &self.hash());
+        report(true);
+        let objects = &self.objects;
+        objects.watch_with(health, self.plugin.check, report).await;
+    }
+}
+
+/// Compiled webhooks or policies, in the order in which they run.
+pub(super) type Compiled<T> = Arc<[Arc<T>]>;
+
+/// The compiled form of a plugin's manifests.
+pub(super) struct StaticHooks<T> {
+    manifests: Option<Manifests>,
+    /// The last result, with the objects that it was compiled from.
+    compiled: Mutex<(Arc<Objects>, Compiled<T>)>,
+}
+
+impl<T> StaticHooks<T> {
+    pub fn new(manifests: Option<Manifests>) -> Self {
+        Self {
+            manifests,
+            compiled: Mutex::new((Arc::default(), Arc::default())),
+        }
+    }
+
+    /// Returns the hooks that see `write`: those of the manifests, and then the `stored` ones unless the write is exempt from them.
+    pub fn for_write(
+        &self,
+        write: &Attributes,
+        mut stored: Compiled<T>,
+        compile: impl FnOnce(&[Arc<Value>]) -> Compiled<T>,
+    ) -> Compiled<T> {
+        if !stored.is_empty() && is_exempt(write) {
+            stored = Arc::default();
+        }
+        let Some(manifests) = &self.manifests else {
+            return stored;
+        };
+        let mut compiled = self.compiled.lock();
+        let objects = manifests.objects.get();
+        if !Arc::ptr_eq(&compiled.0, &objects) {
+            *compiled = (objects.clone(), compile(&objects));
+        }
+        compiled.1.iter().chain(stored.iter()).cloned().collect()
+    }
+}

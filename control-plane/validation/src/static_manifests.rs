@@ -1,0 +1,50 @@
+//! The names that are reserved for webhooks and policies from manifest files.
+//!
+//! Upstream: `pkg/apis/admissionregistration/validation/static_suffix.go`.
+
+use api_machinery::{FieldError, FieldPath};
+use features::Gate;
+
+/// The suffix of the name of every object in an admission manifest.
+pub const STATIC_SUFFIX: &str = ".static.k8s.io";
+
+fn why_reserved(group: &str, name: &str) -> Option<String> {
+    (group == super::ADMISSION && name.ends_with(STATIC_SUFFIX)).then(|| {
+        format!(
+            "names ending with {STATIC_SUFFIX:?} are reserved for static manifest-based configurations and cannot be managed via the API"
+        )
+    })
+}
+
+/// Returns the error for a new object whose name is reserved.
+pub fn reserved_name_error(group: &str, name: &str) -> Option<FieldError> {
+    let why = why_reserved(group, name)?;
+    features::enabled(Gate::ManifestBasedAdmissionControlConfig)
+        .then(|| FieldError::invalid(&FieldPath::root("metadata.name"), name, why))
+}
+
+/// Returns the warning for an object with such a name that was created while the gate was off.
+pub fn reserved_name_warning(group: &str, name: &str) -> Option<String> {
+    why_reserved(group, name).map(|why| format!("metadata.name: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ADMISSION;
+
+    #[test]
+    fn the_suffix_is_reserved_in_the_admission_group_while_the_gate_is_on() {
+        for (is_on, group, name, fails, warns) in [
+            (true, ADMISSION, "a.static.k8s.io", true, true),
+            (false, ADMISSION, "a.static.k8s.io", false, true),
+            (true, ADMISSION, "a.k8s.io", false, false),
+            (true, "", "a.static.k8s.io", false, false),
+        ] {
+            let gate = Gate::ManifestBasedAdmissionControlConfig;
+            features::set(features::current().with(gate, is_on));
+            assert_eq!(reserved_name_error(group, name).is_some(), fails);
+            assert_eq!(reserved_name_warning(group, name).is_some(), warns);
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! A policy from a manifest file: what it guards, how it is reloaded, and that it keeps the cluster at its version.
+
+use anyhow::Result;
+use serde_json::json;
+use tests::{IdentityProvider, contains, eventually};
+
+use super::{WAIT_TIMEOUT, shows, start};
+
+/// Returns a policy and its binding, which reject new ConfigMaps and policy bindings of this name.
+fn forbidding(name: &str) -> String {
+    let object = |kind: &str, spec| json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": {"name": "names.static.k8s.io"}, "spec": spec});
+    let rule = json!({"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["CREATE"],
+        "resources": ["configmaps", "validatingadmissionpolicybindings"]});
+    let validation = json!({"expression": format!("object.metadata.name != '{name}'"), "message": "the name is forbidden"});
+    let policy =
+        json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [validation]});
+    let binding = json!({"policyName": "names.static.k8s.io", "validationActions": ["Deny"]});
+    format!(
+        "{}\n---\n{}\n",
+        object("ValidatingAdmissionPolicy", policy),
+        object("ValidatingAdmissionPolicyBinding", binding)
+    )
+}
+
+#[test]
+fn policy_from_a_file_guards_the_admission_kinds_and_survives_an_invalid_change() -> Result<()> {
+    let (files, directory) = (IdentityProvider::start()?, tempfile::tempdir()?);
+    let manifest = directory.path().join("names.yaml");
+    std::fs::write(&manifest, forbidding("first"))?;
+    let configuration = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "ValidatingAdmissionPolicyConfiguration",
+        "staticManifestsDir": directory.path()});
+    let plugins = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AdmissionConfiguration",
+        "plugins": [{"name": "ValidatingAdmissionPolicy", "configuration": configuration}]});
+    let cluster = start(&[files.flag("admission-control-config-file", plugins)?])?;
+    let kubectl = cluster.kubectl()?;
+    let forbids = |name: &str| {
+        let create = format!("create configmap {name} --dry-run=server");
+        contains(&kubectl.fail(&create, "")?, "the name is forbidden")
+    };
+    forbids("first")?;
+    for (name, why) in [
+        ("first", "the name is forbidden"),
+        ("mine.static.k8s.io", "are reserved for static"),
+    ] {
+        let binding = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingAdmissionPolicyBinding",
+            "metadata": {"name": name}, "spec": {"policyName": "p", "validationActions": ["Deny"]}});
+        let create = "create --validate=false -f -";
+        contains(&kubectl.fail(create, &binding.to_string())?, why)?;
+    }
+
+    std::fs::write(&manifest, "kind: Pod")?;
+    shows(&cluster, "[!]validating-policy-manifests")?;
+    forbids("first")?;
+    contains(
+        &kubectl.run("get --raw /metrics")?,
+        "plugin=\"ValidatingAdmissionPolicy\",status=\"failure\"",
+    )?;
+    std::fs::write(&manifest, forbidding("second"))?;
+    eventually("the file is reloaded", WAIT_TIMEOUT, || forbids("second"))?;
+    kubectl.run("create configmap first")?;
+
+    let lower = json!({"version": "1.36", "dryRun": true}).to_string();
+    let request = "create --raw /xebec/kubernetes-version -f -";
+    eventually("the lowering is refused", WAIT_TIMEOUT, || {
+        contains(&kubectl.fail(request, &lower)?, "staticManifestsDir")
+    })
+}
