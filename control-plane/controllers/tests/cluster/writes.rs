@@ -8,17 +8,21 @@ use api_client::{Backend, Call, Verb, WatchStream};
 use api_machinery::Status;
 use async_trait::async_trait;
 use bytes::Bytes;
+use features::{Features, KubernetesVersion};
 use k8s_openapi::api::apps::v1::{ControllerRevision, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
+use k8s_openapi::api::core::v1::{Pod, PodTemplate};
+use k8s_openapi::api::resource::v1::DeviceTaintRule;
+use k8s_openapi::api::storagemigration::v1::StorageVersionMigration;
 use parking_lot::Mutex;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::fixture::Cluster;
 use crate::{selector, template};
 
-/// The writes that upstream's controllers make, as identity, verbs and resources, from the source of Kubernetes 1.36 (`pkg/controller`).
-/// Every controller may also record events.
+/// The writes that upstream's controllers make, as identity, verbs and resources, from the source of Kubernetes 1.36 (`pkg/controller`),
+/// with the controllers that 1.37 switches on. Every controller may also record events.
 const UPSTREAM: &str = "
 attachdetach-controller create,delete volumeattachments
 attachdetach-controller patch nodes/status
@@ -34,7 +38,7 @@ daemon-set-controller update daemonsets/status
 deployment-controller create,delete,patch,update replicasets
 deployment-controller update deployments,deployments/status
 device-taint-eviction-controller delete pods
-device-taint-eviction-controller patch pods/status
+device-taint-eviction-controller patch devicetaintrules/status,pods/status
 disruption-controller update poddisruptionbudgets/status,pods/status
 endpoint-controller create,delete,update endpoints
 endpointslice-controller create,delete,update endpointslices
@@ -44,6 +48,7 @@ generic-garbage-collector delete,patch *
 horizontal-pod-autoscaler update horizontalpodautoscalers/status,*/scale
 job-controller create,delete,patch pods
 job-controller update jobs/status
+kube-apiserver-serving-clustertrustbundle-publisher create,delete,update clustertrustbundles
 kube-controller-manager delete,update secrets
 kube-controller-manager update serviceaccounts
 legacy-service-account-token-cleaner delete,patch secrets
@@ -56,8 +61,9 @@ persistent-volume-binder create,delete persistentvolumes,pods
 persistent-volume-binder update persistentvolumeclaims,persistentvolumeclaims/status,persistentvolumes,persistentvolumes/status
 pod-garbage-collector delete pods
 pod-garbage-collector patch pods/status
+podcertificaterequestcleaner delete podcertificaterequests
 pv-protection-controller update persistentvolumes
-pvc-protection-controller update persistentvolumeclaims
+pvc-protection-controller update persistentvolumeclaims,persistentvolumeclaims/status
 replicaset-controller create,delete,patch pods
 replicaset-controller update replicasets/status
 replication-controller create,delete,patch pods
@@ -72,6 +78,8 @@ service-controller patch services/status
 statefulset-controller create,delete,patch,update controllerrevisions,pods
 statefulset-controller create,update persistentvolumeclaims
 statefulset-controller update statefulsets/status
+storage-version-migrator-controller patch *,customresourcedefinitions/status
+storage-version-migrator-controller update storageversionmigrations/status
 token-cleaner delete secrets
 ttl-after-finished-controller delete jobs
 ttl-controller patch nodes
@@ -235,5 +243,35 @@ async fn a_rollout_a_job_and_a_stateful_set_produce_the_same_audit_log_as_upstre
         Vec::from_iter(writes),
         Vec::from_iter(AUDITED.trim().lines())
     );
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn controllers_of_gated_kinds_write_as_upstream_with_their_own_permissions() {
+    features::set(Features::of(KubernetesVersion::NEWEST));
+    let cluster = Cluster::start().await;
+    let named = |field: &str, value| json!({"metadata": {"name": "a"}, field: value});
+    let stored = named("template", template("a", "one"));
+    cluster.create_in::<PodTemplate>("default", stored).await;
+    let rule = json!({"deviceSelector": {"driver": "example.com"}, "taint": {"key": "k", "effect": "None"}});
+    cluster.create::<DeviceTaintRule>(named("spec", rule)).await;
+    let migration = named(
+        "spec",
+        json!({"resource": {"group": "", "resource": "podtemplates"}}),
+    );
+    cluster.create::<StorageVersionMigration>(migration).await;
+
+    let has = |list: Value, kind: &str| {
+        let mut conditions = list[0]["status"]["conditions"]
+            .as_array()
+            .into_iter()
+            .flatten();
+        conditions.any(|condition| condition["type"] == kind)
+    };
+    let reported = |all: &[DeviceTaintRule]| has(json!(all), "EvictionInProgress");
+    cluster.eventually_list("", reported).await;
+    let succeeded = |all: &[StorageVersionMigration]| has(json!(all), "Succeeded");
+    cluster.eventually_list("", succeeded).await;
+    cluster.eventually_count::<ClusterTrustBundle>("", 1).await;
     cluster.stop().await;
 }

@@ -27,9 +27,7 @@ const CONCURRENCY: usize = 24;
 async fn every_route_needs_its_own_permission_and_exposes_or_changes_nothing_else() -> Result<()> {
     let provider = IdentityProvider::start()?;
     let flags = logins::flags(&provider)?;
-    let mut flags = Vec::from_iter(flags.iter().map(String::as_str));
-    // The examples and the list of built-in permissions are of this version.
-    flags.push("--kubernetes-version=1.36");
+    let flags = Vec::from_iter(flags.iter().map(String::as_str));
     let cluster = Cluster::control_plane_and(&flags)?;
     let outside = Api::new(cluster.anonymous_client().await?);
     let api = Api::new(cluster.client_without_retries().await?);
