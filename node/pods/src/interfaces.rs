@@ -76,6 +76,8 @@ pub trait Runtime: Send + Sync {
     fn lists_are_complete(&self) -> bool;
     /// Waits, for a limited time, until the runtime can create sandboxes and containers.
     async fn ready(&self) -> Result<(), Status>;
+    /// Returns why the runtime's network plugin is not ready, if that is known.
+    async fn network_error(&self) -> Option<String>;
     /// Returns the stream of runtime events, which ends when the connection does.
     fn events(&self) -> BoxStream<'static, Vec<Trigger>>;
     async fn list_sandboxes(&self, labels: &[(&str, &str)])

@@ -112,12 +112,19 @@ impl Cri {
 
     pub async fn status(&self, verbose: bool) -> Result<cri::StatusResponse> {
         let message = cri::StatusRequest { verbose };
-        Ok(self
-            .runtime
-            .clone()
-            .status(timed(message, REQUEST_TIMEOUT))
-            .await?
-            .into_inner())
+        let mut runtime = self.runtime.clone();
+        let response = runtime.status(timed(message, REQUEST_TIMEOUT));
+        let response = response.await?.into_inner();
+        self.gate.note_network(&response);
+        Ok(response)
+    }
+
+    /// Returns why the runtime's network plugin is not ready. The runtime is asked only if its last status had such an error, so that an
+    /// outdated status keeps no pod waiting.
+    pub async fn network_error(&self) -> Option<String> {
+        self.gate.network_error()?;
+        self.status(false).await.ok()?;
+        self.gate.network_error()
     }
 
     /// Returns the configuration that the runtime expects its caller to follow. A runtime that predates this CRI call does not implement

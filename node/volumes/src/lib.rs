@@ -24,7 +24,6 @@ mod pem;
 mod plugins;
 mod pod_certificates;
 mod pod_size;
-mod propagation;
 mod release;
 mod request;
 pub mod selinux;
@@ -73,7 +72,6 @@ pub use local::{
     Dependencies as CapacityDependencies, KeepRequest, LocalVolumes, NAME as LOCAL,
     ProvisionedVolume, VolumeRequest, outside_volumes, publish_capacity, remove_kept_volumes,
 };
-pub use propagation::share;
 pub use release::release;
 pub use subpath::bind as bind_subpath;
 pub(crate) use tokens::Tokens;
@@ -178,6 +176,11 @@ impl Volumes {
             self.csi_node.begin(&self.drivers, stop.clone()),
         )
         .await;
+    }
+
+    /// Returns a token of the pod's service account for an audience. It is cached with the tokens of the pod's volumes.
+    pub async fn token(&self, pod: &Pod, audience: &str) -> Result<String, OperationError> {
+        Ok(self.tokens.plain(pod, audience, None).await?.0)
     }
 
     pub fn kubelet_dir(&self) -> &KubeletDir {

@@ -186,9 +186,12 @@ fn sync(mut crds: Crds, changes: Changes, core: &Core) -> Synced {
             crds.insert(name, Arc::new(same));
             continue;
         }
-        ended.extend(before);
+        ended.extend(before.clone());
         let crd = guarded(&name, || {
-            let crd = CrdInfo::new(object, &value, &core.caches, &core.webhooks);
+            let mut crd = CrdInfo::new(object, &value, &core.caches, &core.webhooks);
+            if let Some(before) = &before {
+                crd.inherit_views(before);
+            }
             crate::registry::crd::apply_defaults(&crd);
             Some(Arc::new(crd))
         });

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use fake_servers::HookServer;
 use serde_json::{Value, json};
-use tokio::io::AsyncBufReadExt;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt};
 
 use super::custom::define;
 use super::refused;
@@ -143,6 +143,28 @@ async fn watches_send_converted_objects() {
     }
     let event: Value = serde_json::from_str(&line).expect("JSON");
     assert_eq!(event["object"]["spec"], json!({"size": 4}));
+}
+
+#[tokio::test]
+async fn watches_of_every_version_see_the_deletion_of_a_deleted_crds_objects() {
+    let (server, webhook) = (start().await, converter(Arc::default()).await);
+    define(&server, &crates(&webhook)).await;
+    create(&server, NEW, "a", 4).await;
+    let mut watches = Vec::new();
+    for path in [OLD, NEW] {
+        let request =
+            format!("GET {path}?watch=1 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
+        watches.push(server.http(&request).await.1);
+    }
+    let crd = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/crates.example.com";
+    server.delete(crd, &Value::Null).await.expect("deleted");
+    for mut watch in watches {
+        let mut events = String::new();
+        let limit = std::time::Duration::from_secs(100);
+        let read = tokio::time::timeout(limit, watch.read_to_string(&mut events));
+        read.await.expect("the watch ends").expect("read");
+        assert!(events.contains("\"DELETED\""), "{events}");
+    }
 }
 
 #[tokio::test]

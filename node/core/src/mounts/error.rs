@@ -26,8 +26,6 @@ pub enum MountError {
         to: PathBuf,
         source: Errno,
     },
-    #[error("make the mount of {} shared: {source}", path.display())]
-    Share { path: PathBuf, source: Cause },
     #[error("bind the subPath \"{subpath}\": {source}")]
     SubPath { subpath: String, source: Cause },
     #[error("snapshots of type {0} cannot be mounted")]

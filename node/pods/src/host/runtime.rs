@@ -28,6 +28,10 @@ impl Runtime for Cri {
         self.gate().pass().await
     }
 
+    async fn network_error(&self) -> Option<String> {
+        Cri::network_error(self).await
+    }
+
     /// Returns the runtime's event stream. It is opened lazily when polled, since containerd sends no response before its first event.
     fn events(&self) -> BoxStream<'static, Vec<Trigger>> {
         futures::stream::once(events(self.clone()))

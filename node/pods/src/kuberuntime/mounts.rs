@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{Container, Pod, Volume, VolumeDevice, VolumeMount};
 use node_core::spec;
-use node_volumes::{ImageSource, Mounted, bind_subpath, is_read_only_overlay, share};
+use node_volumes::{ImageSource, Mounted, bind_subpath, is_read_only_overlay};
 
 use super::error::{RecursiveReadOnlyError, VolumeMountError};
 use super::nested_mounts;
@@ -190,9 +190,6 @@ impl Mounts<'_> {
                     || self.mounted.read_only.contains(&mount.name)
             }
         };
-        if propagation != cri::MountPropagation::PropagationPrivate {
-            share(&path)?;
-        }
         Ok(cri::Mount {
             container_path: container_path(mount),
             host_path: path.display().to_string(),

@@ -3,6 +3,7 @@
 //! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_sandbox.go`.
 
 use k8s_openapi::api::core::v1::Pod;
+use node_core::spec;
 use node_runtime::cri::describe;
 
 use super::worker::{Interrupted, Worker};
@@ -35,6 +36,14 @@ impl Worker {
     ) -> Result<bool, Interrupted> {
         let deps = self.deps.clone();
         self.await_predecessors(pod).await?;
+        if !spec::host_network(pod)
+            && let Some(error) = self.wait(pod, deps.runtime.network_error()).await?
+        {
+            let message = format!("network is not ready: {error}");
+            deps.recorder.warning(pod, None, "NetworkNotReady", message);
+            self.sandbox_retry.postpone(deps.clock.now());
+            return Ok(false);
+        }
         if !self.prepare_devices(pod).await? {
             return Ok(false);
         }

@@ -93,6 +93,10 @@ impl Runtime for World {
         Ok(())
     }
 
+    async fn network_error(&self) -> Option<String> {
+        None
+    }
+
     fn events(&self) -> BoxStream<'static, Vec<Trigger>> {
         let (sender, events) = futures::channel::mpsc::unbounded();
         self.state().runtime_events = Some(sender);

@@ -13,6 +13,7 @@ mod slices;
 #[cfg(test)]
 mod tests;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
@@ -110,10 +111,7 @@ impl Dra {
         let begun = Instant::now();
         let prepared = async {
             self.add_pod(pod, &references).await?;
-            for claim in self.claims_of(spec::uid(pod)) {
-                self.prepare_claim(&claim).await?;
-            }
-            Ok(())
+            self.prepare_claims(&self.claims_of(spec::uid(pod))).await
         };
         let prepared: Result<(), ClaimError> = prepared.await;
         metrics::devices::dra_operation("PrepareResources", prepared.is_err(), begun.elapsed());
@@ -152,14 +150,19 @@ impl Dra {
         Ok(self.checkpoint.save(&*claims)?)
     }
 
-    async fn prepare_claim(&self, claim: &Claim) -> Result<(), ClaimError> {
-        let _guard = claim.lock.lock().await;
-        let unprepared = self.claims.lock().unprepared_drivers(&claim.uid);
-        for name in unprepared {
-            let devices = self.drivers.get(&name)?.prepare(claim).await?;
-            let mut claims = self.claims.lock();
-            claims.set_prepared(&claim.uid, &name, devices);
-            self.checkpoint.save(&*claims)?;
+    /// Calls each driver once, with all claims that it has yet to prepare.
+    async fn prepare_claims(&self, claims: &[Claim]) -> Result<(), ClaimError> {
+        let _guards = lock_all(claims).await;
+        let unprepared = |claim: &Claim| self.claims.lock().unprepared_drivers(&claim.uid);
+        for (name, batch) in by_driver(claims, unprepared) {
+            let results = self.drivers.get(&name)?.prepare(&batch).await?;
+            let (mut known, mut outcome) = (self.claims.lock(), Ok(()));
+            for (claim, result) in batch.iter().zip(results) {
+                let result = result.map(|devices| known.set_prepared(&claim.uid, &name, devices));
+                outcome = outcome.and(result);
+            }
+            self.checkpoint.save(&*known)?;
+            outcome?;
         }
         Ok(())
     }
@@ -171,28 +174,41 @@ impl Dra {
         if claims.is_empty() {
             return Ok(());
         }
-        let mut outcome = Ok(());
-        for claim in &claims {
-            let unprepared = self.unprepare_claim(uid, claim).await;
-            outcome = outcome.and(unprepared);
-        }
+        let outcome = self.unprepare_claims(uid, &claims).await;
         metrics::devices::dra_operation("UnprepareResources", outcome.is_err(), begun.elapsed());
         outcome
     }
 
-    async fn unprepare_claim(&self, uid: &str, claim: &Claim) -> Result<(), ClaimError> {
-        let _guard = claim.lock.lock().await;
-        let is_last = self.claims.lock().begin_unprepare(&claim.uid, uid);
-        if is_last {
-            self.checkpoint.save_or_warn(&*self.claims.lock());
-            for name in claim.drivers.keys() {
-                self.drivers.get(name)?.unprepare(claim).await?;
+    /// Calls each driver once, with all claims of which the pod is the last user. The pod keeps the claims that fail.
+    async fn unprepare_claims(&self, uid: &str, claims: &[Claim]) -> Result<(), ClaimError> {
+        let _guards = lock_all(claims).await;
+        let batches = by_driver(claims, |claim| {
+            let is_last = self.claims.lock().begin_unprepare(&claim.uid, uid);
+            claim.drivers.keys().filter(|_| is_last).cloned().collect()
+        });
+        self.checkpoint.save_or_warn(&*self.claims.lock());
+        let (mut failed, mut outcome) = (BTreeSet::new(), Ok(()));
+        for (name, batch) in batches {
+            let called = async { self.drivers.get(&name)?.unprepare(&batch).await };
+            match called.await {
+                Ok(results) => {
+                    for (claim, result) in batch.iter().zip(results) {
+                        failed.extend(result.is_err().then(|| claim.uid.clone()));
+                        outcome = outcome.and(result);
+                    }
+                }
+                Err(error) => {
+                    failed.extend(batch.iter().map(|claim| claim.uid.clone()));
+                    outcome = outcome.and(Err(error));
+                }
             }
         }
-        let mut claims = self.claims.lock();
-        claims.remove(&claim.uid, uid);
-        self.checkpoint.save_or_warn(&*claims);
-        Ok(())
+        let mut known = self.claims.lock();
+        for claim in claims.iter().filter(|claim| !failed.contains(&claim.uid)) {
+            known.remove(&claim.uid, uid);
+        }
+        self.checkpoint.save_or_warn(&*known);
+        outcome
     }
 
     /// Notes that a running pod has this claim.
@@ -253,4 +269,27 @@ impl Dra {
         }
         all
     }
+}
+
+/// Locks the claims of a pod. They are sorted by their uids, so two pods that share claims cannot deadlock.
+async fn lock_all(claims: &[Claim]) -> Vec<tokio::sync::MutexGuard<'_, ()>> {
+    let mut guards = Vec::new();
+    for claim in claims {
+        guards.push(claim.lock.lock().await);
+    }
+    guards
+}
+
+/// Groups claims by the drivers that have to be called for them.
+fn by_driver(
+    claims: &[Claim],
+    drivers: impl Fn(&Claim) -> Vec<String>,
+) -> BTreeMap<String, Vec<&Claim>> {
+    let mut batches = BTreeMap::<_, Vec<_>>::new();
+    for claim in claims {
+        for driver in drivers(claim) {
+            batches.entry(driver).or_default().push(claim);
+        }
+    }
+    batches
 }

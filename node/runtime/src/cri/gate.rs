@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use k8s_cri::v1 as cri;
 use tokio::sync::{RwLock, RwLockReadGuard, watch};
 use tonic::Status;
 
@@ -27,6 +28,8 @@ pub struct Gate {
     holds: watch::Sender<BTreeSet<Hold>>,
     /// A lock that every creation of a sandbox holds for reading.
     sandboxes: Arc<RwLock<()>>,
+    /// Why the network plugin was not ready in the runtime's last status.
+    network_error: watch::Sender<Option<String>>,
 }
 
 impl Gate {
@@ -46,6 +49,21 @@ impl Gate {
     /// Returns whether a sandbox is being created. Such a sandbox has its address before CRI lists it.
     pub(crate) fn is_creating_sandbox(&self) -> bool {
         self.sandboxes.try_write().is_err()
+    }
+
+    pub(super) fn note_network(&self, response: &cri::StatusResponse) {
+        let mut conditions = response.status.iter().flat_map(|status| &status.conditions);
+        let failed = conditions.find(|c| c.r#type == "NetworkReady" && !c.status);
+        self.network_error.send_replace(failed.map(|c| {
+            format!(
+                "container runtime network not ready: NetworkReady=false reason:{} message:{}",
+                c.reason, c.message
+            )
+        }));
+    }
+
+    pub(super) fn network_error(&self) -> Option<String> {
+        self.network_error.borrow().clone()
     }
 
     /// Waits a limited time for the gate to open.

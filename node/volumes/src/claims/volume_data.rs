@@ -21,8 +21,8 @@ use crate::kubelet_dir::KubeletDir;
 /// slash.
 const PLUGIN: &str = "kubernetes.io/csi";
 const POD_PLUGIN: &str = "kubernetes.io~csi";
-/// Where a pod's devices are linked. Version 0.3.0 could not delete a pod that has a link below the kubelet's [`POD_PLUGIN`].
-const DEVICE_LINKS: &str = "volumeDevices/xebec.io~block";
+/// Where version 0.4.0 links all devices of a pod. After a rollback, that version links them there again.
+const LINKS_OF_0_4: &str = "xebec.io~block";
 const FILE: &str = "vol_data.json";
 
 /// A volume that a pod has from a driver, or that a driver has staged.
@@ -94,6 +94,15 @@ impl VolumeData {
     /// The driver's name as a directory. The names of in-tree plugins have a slash.
     fn escaped_driver(&self) -> String {
         self.driver.replace('/', "~")
+    }
+
+    /// The kubelet's directory for this type of volume below a pod's `volumeDevices`.
+    fn pod_plugin(&self) -> String {
+        if self.driver.contains('/') {
+            self.escaped_driver()
+        } else {
+            POD_PLUGIN.into()
+        }
     }
 }
 
@@ -188,24 +197,32 @@ impl VolumePaths {
         Ok(())
     }
 
-    fn device_link(&self, pod_uid: &str, volume_data: &VolumeData) -> PathBuf {
-        let links = self.pods.join(pod_uid).join(DEVICE_LINKS);
-        links.join(&volume_data.spec_name)
+    fn device_entry(&self, pod_uid: &str, plugin: &str, volume_data: &VolumeData) -> PathBuf {
+        let devices = self.pods.join(pod_uid).join("volumeDevices");
+        devices.join(plugin).join(&volume_data.spec_name)
     }
 
-    /// Links the device in the pod's directory, and removes the volume data that versions up to 0.3.0 keep in its place.
+    fn device_link(&self, pod_uid: &str, volume_data: &VolumeData) -> PathBuf {
+        self.device_entry(pod_uid, &volume_data.pod_plugin(), volume_data)
+    }
+
+    /// Links the device in the pod's directory. Removes the link of version 0.4.0, and the volume data that versions up to 0.3.0 keep in
+    /// place of a link.
     fn link_device(&self, pod_uid: &str, volume_data: &VolumeData) -> io::Result<()> {
-        let pod = self.pods.join(pod_uid);
-        let former = pod.join("volumeDevices").join(POD_PLUGIN);
-        removal::remove_tree(&former.join(&volume_data.spec_name))?;
-        std::fs::create_dir_all(pod.join(DEVICE_LINKS))?;
         let link = self.device_link(pod_uid, volume_data);
+        for plugin in [LINKS_OF_0_4, POD_PLUGIN] {
+            let former = self.device_entry(pod_uid, plugin, volume_data);
+            if former != link {
+                removal::remove_tree(&former)?;
+            }
+        }
+        link.parent().map_or(Ok(()), std::fs::create_dir_all)?;
         let device = self.target(pod_uid, volume_data);
         let device = self.kubelet_dir.as_pods_see(&device);
         if link.read_link().is_ok_and(|found| found == device) {
             return Ok(());
         }
-        missing_is_fine(std::fs::remove_file(&link))?;
+        removal::remove_tree(&link)?;
         std::os::unix::fs::symlink(device, link)
     }
 
@@ -390,6 +407,37 @@ mod tests {
             strings(&paths.of_volume(&before[0].1))["volumeHandle"],
             "disk/1"
         );
+    }
+
+    #[test]
+    fn a_device_has_one_link_at_the_kubelets_path_also_after_an_upgrade() {
+        for (driver, plugin) in [
+            ("disks.example", "kubernetes.io~csi"),
+            (crate::claims::LOCAL_PATH, "kubernetes.io~local-volume"),
+        ] {
+            let directory = tempfile::tempdir().expect("a directory");
+            let paths = VolumePaths::new(&KubeletDir::at(directory.path()));
+            let volume_data = VolumeData {
+                spec_name: "pvc-1".into(),
+                driver: driver.into(),
+                volume: "data".into(),
+                block: true,
+                ..VolumeData::default()
+            };
+            let devices = paths.pods.join("uid/volumeDevices");
+            write(&devices.join("kubernetes.io~csi/pvc-1"), &volume_data).expect("as 0.3.0");
+            std::fs::create_dir(devices.join("xebec.io~block")).expect("made");
+            let of_0_4 = devices.join("xebec.io~block/pvc-1");
+            std::os::unix::fs::symlink("device", of_0_4).expect("as 0.4.0");
+            let link = devices.join(plugin).join("pvc-1");
+            for _ in 0..2 {
+                crate::claims::Records::load(paths.clone());
+                let plugins = entries(&devices);
+                let found: Vec<_> = plugins.iter().flat_map(|path| entries(path)).collect();
+                assert_eq!(found, std::slice::from_ref(&link));
+                assert!(link.is_symlink());
+            }
+        }
     }
 
     fn walk(path: &Path) -> Vec<PathBuf> {

@@ -165,12 +165,30 @@ impl CrdInfo {
     }
 
     /// Returns whether watches continue under the `next` state of the CRD. They outlast the start of a CRD's deletion, so that they see its
-    /// objects being deleted. Watches of a view end with the view.
+    /// objects being deleted.
     fn hands_watches_to(&self, next: &Self) -> bool {
         next.spec.terminating
             && next.spec.uid == self.spec.uid
-            && self.served.iter().all(|resource| resource.view.is_none())
             && self.has_same_definition(&next.object)
+    }
+
+    fn views(&self) -> impl Iterator<Item = &Arc<View>> {
+        self.served.iter().filter_map(|r| r.view.as_ref())
+    }
+
+    /// Takes over the views of the CRD's previous state if its watches continue. This state must not be shared yet.
+    pub fn inherit_views(&mut self, previous: &Self) {
+        if !previous.hands_watches_to(self) {
+            return;
+        }
+        for resource in self.served.iter_mut().filter_map(Arc::get_mut) {
+            let same = (previous.served.iter()).find(|old| old.version == resource.version);
+            let view = same.and_then(|old| old.view.clone());
+            if let Some(view) = view.filter(|_| resource.view.is_some()) {
+                resource.cache = Some(view.cache.clone());
+                resource.view = Some(view);
+            }
+        }
     }
 
     /// Marks this state of the CRD as outdated, because `next` replaces it or the CRD was deleted.
@@ -179,11 +197,13 @@ impl CrdInfo {
         if !next.is_some_and(|next| self.hands_watches_to(next)) {
             self.cache.end_watches();
         }
-        let views = self
-            .served
-            .iter()
-            .filter_map(|resource| resource.view.as_ref());
-        views.for_each(|view| view.end());
+        for view in self.views() {
+            match next {
+                Some(next) if next.views().any(|kept| Arc::ptr_eq(kept, view)) => {}
+                Some(next) if next.spec.uid == self.spec.uid => view.end(),
+                _ => view.end_after_last_change(),
+            }
+        }
     }
 }
 

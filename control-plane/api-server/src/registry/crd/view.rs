@@ -30,6 +30,8 @@ const BATCH: usize = 500;
 const BATCH_BYTES: usize = 512 << 10;
 /// The delay before a failed webhook call is retried. A waiting request triggers the retry sooner.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
+/// How long the view of a deleted CRD may take to catch up with the deletions of the objects.
+const LAST_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The cached objects of a custom resource in a version that a webhook converts from the stored objects.
 pub(crate) struct View {
@@ -84,6 +86,21 @@ impl View {
     pub fn end(&self) {
         self.ended.cancel();
         self.cache.end_watches();
+    }
+
+    /// Stops the view of a deleted CRD once its watches have got the deletions of the objects. A webhook that fails or hangs delays that
+    /// by [`LAST_CHANGE_TIMEOUT`] at most.
+    pub fn end_after_last_change(self: &Arc<Self>) {
+        if !self.is_started.load(Ordering::Acquire) {
+            return self.end();
+        }
+        let (view, last) = (self.clone(), self.source.changed());
+        tokio::spawn(async move {
+            let mut progress = view.progress.subscribe();
+            let arrives = async { progress.wait_for(|p| p.changed >= Some(last)).await.is_ok() };
+            let _ = tokio::time::timeout(LAST_CHANGE_TIMEOUT, arrives).await;
+            view.end();
+        });
     }
 
     /// Waits until the view's cache has caught up with the cache of the stored objects.

@@ -55,3 +55,27 @@ async fn reset_call_is_unavailable_and_stopping_what_is_gone_succeeds() {
     assert_eq!(cri.container_status("c").await.unwrap(), None);
     assert_eq!(ends(cri.start_container("c")).await, (Code::NotFound, 0));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_network_error_lasts_only_while_the_runtime_reports_it() {
+    let end = Instant::now() + Duration::from_secs(1000);
+    let client = serve(move |_, _| {
+        let conditions = vec![cri::RuntimeCondition {
+            r#type: "NetworkReady".into(),
+            status: Instant::now() >= end,
+            reason: "NetworkPluginNotReady".into(),
+            message: "no configuration".into(),
+        }];
+        let response = cri::StatusResponse {
+            status: Some(cri::RuntimeStatus { conditions }),
+            ..Default::default()
+        };
+        ready(Outcome::message(response.encode_to_vec()))
+    });
+    assert_eq!(client.network_error().await, None, "no status is known yet");
+    client.status(false).await.unwrap();
+    let error = client.network_error().await.unwrap();
+    assert!(error.ends_with("reason:NetworkPluginNotReady message:no configuration"));
+    sleep_until(end).await;
+    assert_eq!(client.network_error().await, None);
+}

@@ -96,8 +96,12 @@ impl Driver {
         })
     }
 
-    pub(super) async fn prepare(&self, claim: &Claim) -> Result<Vec<Device>, ClaimError> {
-        let claims = vec![message(claim)];
+    /// Prepares claims in one call, and returns the result of each in the same order.
+    pub(super) async fn prepare(
+        &self,
+        batch: &[&Claim],
+    ) -> Result<Vec<Result<Vec<Device>, ClaimError>>, ClaimError> {
+        let claims = batch.iter().copied().map(message).collect();
         let request = v1::NodePrepareResourcesRequest { claims };
         let send = |channel| async move {
             match self.version {
@@ -111,8 +115,7 @@ impl Driver {
                 }
             }
         };
-        let result = self.call(PREPARE, send).await?.claims.remove(&claim.uid);
-        check(PREPARE, claim, result.as_ref().map(|result| &result.error))?;
+        let mut results = self.call(PREPARE, send).await?.claims;
         let device = |device: v1::Device| Device {
             pool: device.pool_name,
             name: device.device_name,
@@ -120,12 +123,21 @@ impl Driver {
             requests: device.request_names,
             cdi_ids: device.cdi_device_ids,
         };
-        let devices = result.unwrap_or_default().devices;
-        Ok(devices.into_iter().map(device).collect())
+        let devices = |claim: &Claim| {
+            let result = results.remove(&claim.uid);
+            check(PREPARE, claim, result.as_ref().map(|result| &result.error))?;
+            let devices = result.unwrap_or_default().devices;
+            Ok(devices.into_iter().map(device).collect())
+        };
+        Ok(batch.iter().copied().map(devices).collect())
     }
 
-    pub(super) async fn unprepare(&self, claim: &Claim) -> Result<(), ClaimError> {
-        let claims = vec![message(claim)];
+    /// Unprepares claims in one call, and returns the result of each in the same order.
+    pub(super) async fn unprepare(
+        &self,
+        batch: &[&Claim],
+    ) -> Result<Vec<Result<(), ClaimError>>, ClaimError> {
+        let claims = batch.iter().copied().map(message).collect();
         let request = v1::NodeUnprepareResourcesRequest { claims };
         let send = |channel| async move {
             match self.version {
@@ -139,8 +151,10 @@ impl Driver {
                 }
             }
         };
-        let result = self.call(UNPREPARE, send).await?.claims.remove(&claim.uid);
-        check(UNPREPARE, claim, result.as_ref().map(|r| &r.error))
+        let results = self.call(UNPREPARE, send).await?.claims;
+        let result =
+            |claim: &Claim| check(UNPREPARE, claim, results.get(&claim.uid).map(|r| &r.error));
+        Ok(batch.iter().copied().map(result).collect())
     }
 
     pub(super) fn health(&self, device: &Device) -> Option<Health> {

@@ -20,11 +20,29 @@ const DRIVER: &str = "gpu.example.com";
 struct Fake {
     calls: Arc<Mutex<Vec<String>>>,
     error: Arc<Mutex<String>>,
+    /// The name of a claim that the responses leave out.
+    skipped: Arc<Mutex<String>>,
 }
 
 impl Fake {
     fn calls(&self) -> Vec<String> {
         std::mem::take(&mut self.calls.lock())
+    }
+
+    /// Records a call, and gives each of its claims the same result.
+    fn respond<T: Clone>(
+        &self,
+        verb: &str,
+        claims: Vec<pb::Claim>,
+        result: &T,
+    ) -> Vec<(String, T)> {
+        let names: Vec<_> = claims.iter().map(|claim| claim.name.as_str()).collect();
+        self.calls
+            .lock()
+            .push(format!("{verb} {}", names.join(" ")));
+        let skipped = self.skipped.lock().clone();
+        let claims = claims.into_iter().filter(|claim| claim.name != skipped);
+        claims.map(|claim| (claim.uid, result.clone())).collect()
     }
 }
 
@@ -34,8 +52,6 @@ impl DraPlugin for Fake {
         &self,
         request: Request<pb::NodePrepareResourcesRequest>,
     ) -> Result<Response<pb::NodePrepareResourcesResponse>, Status> {
-        let claim = request.into_inner().claims.remove(0);
-        self.calls.lock().push(format!("prepare {}", claim.name));
         let device = |request: &str| pb::Device {
             request_names: vec![request.into()],
             cdi_device_ids: vec![format!("cdi-{request}")],
@@ -45,7 +61,8 @@ impl DraPlugin for Fake {
             devices: vec![device("small"), device("large/any")],
             error: self.error.lock().clone(),
         };
-        let claims = [(claim.uid, result)].into();
+        let claims = self.respond("prepare", request.into_inner().claims, &result);
+        let claims = claims.into_iter().collect();
         Ok(Response::new(pb::NodePrepareResourcesResponse { claims }))
     }
 
@@ -53,10 +70,10 @@ impl DraPlugin for Fake {
         &self,
         request: Request<pb::NodeUnprepareResourcesRequest>,
     ) -> Result<Response<pb::NodeUnprepareResourcesResponse>, Status> {
-        let claim = request.into_inner().claims.remove(0);
-        self.calls.lock().push(format!("unprepare {}", claim.name));
         let error = self.error.lock().clone();
-        let claims = [(claim.uid, pb::NodeUnprepareResourceResponse { error })].into();
+        let result = pb::NodeUnprepareResourceResponse { error };
+        let claims = self.respond("unprepare", request.into_inner().claims, &result);
+        let claims = claims.into_iter().collect();
         Ok(Response::new(pb::NodeUnprepareResourcesResponse { claims }))
     }
 }
@@ -197,5 +214,32 @@ async fn a_pod_that_may_not_use_its_claim_holds_nothing() {
     ] {
         assert_eq!(error(&dra, &pod).await, expect);
     }
+    assert!(dra.owners().is_empty());
+}
+
+#[tokio::test]
+async fn the_claims_of_a_pod_take_one_call_and_only_those_that_failed_are_repeated() {
+    let directory = tempfile::tempdir().unwrap();
+    let dra = agent(directory.path(), "boot");
+    let driver = plug(&dra, directory.path()).await;
+    let mut pod = pod("1", "own");
+    let second = json!({"name": "monitor", "resourceClaimName": "admin"});
+    let claims = pod.spec.as_mut().unwrap().resource_claims.as_mut().unwrap();
+    claims.push(serde_json::from_value(second).unwrap());
+
+    *driver.skipped.lock() = "admin".into();
+    assert_eq!(
+        error(&dra, &pod).await,
+        "NodePrepareResources skipped ResourceClaim admin"
+    );
+    driver.skipped.lock().clear();
+    dra.prepare(&pod).await.unwrap();
+    assert_eq!(driver.calls(), ["prepare admin own", "prepare admin"]);
+
+    *driver.skipped.lock() = "admin".into();
+    assert!(dra.unprepare("1").await.is_err());
+    driver.skipped.lock().clear();
+    dra.unprepare("1").await.unwrap();
+    assert_eq!(driver.calls(), ["unprepare admin own", "unprepare admin"]);
     assert!(dra.owners().is_empty());
 }

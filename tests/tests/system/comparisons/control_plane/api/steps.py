@@ -101,7 +101,7 @@ def comparable(step: Step, kind: Kind, position: int) -> Step:
     """
     is_custom = step.version.startswith(GROUP)
     if step.subresource == "scale":
-        # A write without a change splits a manager's entry in two. An apply fails if a webhook converts the kind.
+        # A write without a change splits a manager's entry in two. An apply fails for a custom resource.
         verb = "merge" if step.verb == "apply" and len(kind.versions) > 1 else step.verb
         action = step.action if step.action in ("deny", "warn", "label") else ""
         step = replace(step, verb=verb, is_forced=step.is_forced and verb == "apply", change="spec", number=10 + position, action=action)
