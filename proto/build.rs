@@ -42,6 +42,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         .btree_map(".")
         .compile_protos(&files(KUBELET, KUBELET_FILES), &[KUBELET.to_owned()])?;
+    // Its package has the same name as that of DRA's health protocol.
+    std::fs::create_dir_all(out.join("pods"))?;
+    tonic_prost_build::configure()
+        .out_dir(out.join("pods"))
+        .compile_protos(&files(KUBELET, &["pods"]), &[KUBELET.to_owned()])?;
     Ok(())
 }
 

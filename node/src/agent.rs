@@ -163,13 +163,14 @@ impl Agent {
         let cri = runtime.cri.clone();
         let devices = Devices::load(&config.data_dir, &machine.boot_id, client.clone(), cri);
         let store = node_offline::Store::default();
+        let node = registrar.seen.subscribe();
         let agent = Agent {
             pods_client: crate::offline::client(&config, &client, &store),
             store,
             runtime,
             devices: Arc::new(devices),
             runtime_features: runtime_features::SharedFeatures::default(),
-            recorder: Recorder::start(client.clone(), &config.node_name, &tasks),
+            recorder: Recorder::start(client.clone(), &config.node_name, node, &tasks),
             registrar: Arc::new(registrar),
             services: Arc::new(ServiceCache::empty()),
             host_ports: Arc::new(host_ports),

@@ -59,6 +59,11 @@ pub mod podresources {
     tonic::include_proto!("v1");
 }
 
+/// The pods API, from which programs on a node read its pods.
+pub mod pods {
+    include!(concat!(env!("OUT_DIR"), "/pods/v1alpha1.rs"));
+}
+
 /// The API that a DRA driver serves on a node.
 pub mod dra {
     pub mod v1 {

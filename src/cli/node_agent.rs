@@ -77,6 +77,10 @@ impl NodeArgs {
             Some(self.proxy_metrics_address).filter(|address| address.port() != 0);
         config.second_address = machine::second_address;
         config.read_static_pod = crate::static_pods::read;
+        config.encode_pod = |pod| {
+            let object = api_machinery::ProtobufObject::encode(&serde_json::to_vec(pod)?)?;
+            Ok(object.message().to_vec())
+        };
         config.cadvisor_port = self.cadvisor_port;
         config.proxy_healthz_port = self.proxy_healthz_port;
         config.proxy_mode = self.proxy_mode.into();

@@ -94,6 +94,7 @@ impl Syntax {
         };
         match self {
             Self::Text | Self::Path | Self::Duration | Self::Any => text.into(),
+            Self::Number if text.contains('.') => json!(text.parse::<f64>().ok()),
             Self::Number => number(text),
             Self::Switch => (text == "true").into(),
             Self::List => items(text).collect(),

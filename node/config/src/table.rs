@@ -6,7 +6,7 @@ use node_core::config::{CgroupDriver, CpuManagerPolicy};
 
 use super::Syntax::{Labels, List, Number, Pairs, Path, Priorities, Switch, Taints, Text};
 use super::values::{
-    add_labels, add_taints, choice, choice_text, cpus, duration, duration_text, enforced,
+    add_labels, add_taints, choice, choice_text, cpus, duration, duration_text, enforced, factor,
     grace_periods, interval, joined, limit, limit_text, number, optional, pairs_text, parsed, path,
     path_text, plain, policy_options, policy_options_text, priorities, readable_file, reserved,
     size, size_text, some_text, switch,
@@ -149,6 +149,9 @@ const RESOURCES: &[Row] = &[
         "Enforce the CPU limits of containers [default: true]"),
     row(["memorySwap.swapBehavior", "", "swap-behavior"], Text, "BEHAVIOR", at!(config.limited_swap, |t| choice(t, &SWAP), |v| choice_text(v, &SWAP)),
         "`LimitedSwap` lets containers of Burstable pods use swap in proportion to their memory requests; needs cgroup v2"),
+    row(["memoryThrottlingFactor", "", "memory-throttling-factor"], Number, "FACTOR", at!(config.memory_throttling_factor, factor, optional),
+        "Where between its memory request and its limit the kernel begins to throttle a container, e.g. 0.9; needs cgroup v2 and \
+         Kubernetes 1.37 [default: no throttling]"),
     row(same("reservedSystemCPUs", "reserved-cpus"), Text, "CPUS", at!(config.reserved_system_cpus, cpus, joined),
         "CPUs for the system, e.g. 0-1; replaces the CPU of --system-reserved and --kube-reserved"),
 ];

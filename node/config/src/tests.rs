@@ -264,3 +264,13 @@ fn an_old_kubelet_is_translated_into_own_flags() {
         "--kubelet-arg topology-manager-policy,--kubelet-arg max-pods"
     );
 }
+
+#[test]
+fn the_memory_throttling_factor_is_a_fraction() {
+    let settings = of_file("memoryThrottlingFactor: 0.9").unwrap();
+    assert_eq!(settings.fields()["memoryThrottlingFactor"], json!(0.9));
+    for wrong in ["0", "1.5", "NaN", "high"] {
+        let line = format!("--memory-throttling-factor {wrong}");
+        assert!(resolve(&line, &[]).is_err(), "{wrong}");
+    }
+}

@@ -59,7 +59,7 @@ const FIREWALL: &str = "the agent manages its own firewall rules";
 const OWN_CGROUP: &str = "the agent and the runtime stay in the cgroup of their service";
 const RESERVED_CGROUP: &str = "reservations limit the pods, not the system";
 const NUMA: &str = "there is no memory or topology manager; use a node with a kubelet";
-const MEMORY_QOS: &str = "there is no memory QoS";
+const MEMORY_QOS: &str = "memory requests are not protected from reclaim; remove it";
 const LOGGING: &str = "use --log-level and --log-format";
 const CADVISOR: &str = "the agent reads cgroups itself, without cAdvisor";
 const DEAD: &str = "one dead container is kept for each container, until its pod is deleted";
@@ -146,7 +146,6 @@ pub(super) static ROWS: &[Row] = &[
     only("topologyManagerPolicy", "topology-manager-policy", NONE, NUMA),
     only("topologyManagerScope", "topology-manager-scope", &["container", "pod"], NUMA),
     only("topologyManagerPolicyOptions", "topology-manager-policy-options", &[], NUMA),
-    needless("memoryThrottlingFactor", "", MEMORY_QOS),
     only("memoryReservationPolicy", "", NONE, MEMORY_QOS),
     only("qosReserved", "qos-reserved", &[], "use --system-reserved and the pods' requests"),
     only("singleProcessOOMKill", "", FALSE, "the kernel and the runtime decide what an OOM kill ends; remove it"),

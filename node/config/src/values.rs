@@ -43,6 +43,15 @@ pub(super) fn joined<T: Display>(all: impl IntoIterator<Item = T>) -> String {
     all.join(",")
 }
 
+pub(super) fn factor(text: &str) -> Result<Option<f64>> {
+    let factor = text.parse().ok().filter(|f: &f64| *f > 0.0 && *f <= 1.0);
+    ensure!(
+        factor.is_some() || text.is_empty(),
+        "expected a number above 0 and at most 1, such as 0.9"
+    );
+    Ok(factor)
+}
+
 pub(super) fn number<T>(text: &str, range: RangeInclusive<T>) -> Result<T>
 where
     T: FromStr + PartialOrd + Display,

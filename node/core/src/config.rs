@@ -93,6 +93,11 @@ pub type ReadStaticPod =
         &str,
     ) -> Result<k8s_openapi::api::core::v1::Pod, Box<dyn std::error::Error + Send + Sync>>;
 
+/// Encodes a pod as a protobuf message, without an envelope.
+pub type EncodePod = fn(
+    &k8s_openapi::api::core::v1::Pod,
+) -> Result<Vec<u8>, Box<dyn std::error::Error + Send + Sync>>;
+
 /// Everything an agent needs to run.
 #[derive(Debug, Clone)]
 pub struct AgentConfig {
@@ -118,6 +123,8 @@ pub struct AgentConfig {
     /// The function that applies the API server's decoding, defaulting and validation to a static pod. This crate does not know those
     /// rules.
     pub read_static_pod: ReadStaticPod,
+    /// The encoder for the pods API. This crate does not know the numbers of a pod's fields.
+    pub encode_pod: EncodePod,
     /// The cluster's settings, on a master. They override the fields here; a node that joined by a token reads them from the API.
     pub settings: Option<watch::Receiver<ClusterSettings>>,
     /// The node's ExternalIPs.
@@ -206,6 +213,7 @@ impl AgentConfig {
             node_ips: vec![node_ip],
             second_address: |_| None,
             read_static_pod: |_, _| Err("this program reads no manifests".into()),
+            encode_pod: |_| Err("this program has no protobuf".into()),
             settings: None,
             node_external_ips: Vec::new(),
             interface: None,

@@ -6,14 +6,19 @@
 //! Upstream: `staging/src/k8s.io/client-go/tools/record`, `pkg/kubelet/events`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use event_recorder::{EventType, Occurrence, Options, Sink, WriteError, Writer};
-use k8s_openapi::api::core::v1::{Container, Event, ObjectReference, PersistentVolumeClaim, Pod};
+use features::KubernetesVersion;
+use k8s_openapi::api::core::v1::{
+    Container, Event, Node, ObjectReference, PersistentVolumeClaim, Pod,
+};
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use serde_json::Value;
+use tokio::sync::watch;
 
 use crate::tasks::Tasks;
 use crate::{api, spec};
@@ -26,11 +31,19 @@ const CONCURRENT_WRITES: usize = 8;
 
 /// Records Kubernetes Events about API objects.
 #[derive(Clone)]
-pub struct Recorder(Option<event_recorder::Recorder>);
+pub struct Recorder {
+    events: Option<event_recorder::Recorder>,
+    node: Option<watch::Receiver<Arc<Node>>>,
+}
 
 impl Recorder {
     /// Creates a recorder with `host` as the source of its Events, and starts the task that sends them.
-    pub fn start(client: kube::Client, host: &str, tasks: &Tasks) -> Recorder {
+    pub fn start(
+        client: kube::Client,
+        host: &str,
+        node: watch::Receiver<Arc<Node>>,
+        tasks: &Tasks,
+    ) -> Recorder {
         let options = Options {
             component: "kubelet",
             host: Some(host.into()),
@@ -39,17 +52,23 @@ impl Recorder {
         };
         let (recorder, writer) = event_recorder::Recorder::new(Box::new(ApiSink(client)), options);
         tasks.keep_running("events", writer, Writer::run);
-        Recorder(Some(recorder))
+        Recorder {
+            events: Some(recorder),
+            node: Some(node),
+        }
     }
 
     /// A recorder that discards everything, for tests.
     pub fn silent() -> Recorder {
-        Recorder(None)
+        Recorder {
+            events: None,
+            node: None,
+        }
     }
 
     fn push(&self, mut occurrence: Occurrence) {
         occurrence.message = health::without_debug_text(&occurrence.message).into_owned();
-        if let Some(recorder) = &self.0 {
+        if let Some(recorder) = &self.events {
             recorder.record(occurrence);
         }
     }
@@ -118,7 +137,7 @@ impl Recorder {
         self.push(occurrence(object, warning, reason.into(), message));
     }
 
-    /// Records an Event about the node.
+    /// Records an Event about the node. Before Kubernetes 1.37, and until the Node is known, its name stands in for its uid.
     pub fn node(
         &self,
         name: &str,
@@ -126,10 +145,13 @@ impl Recorder {
         reason: &'static str,
         message: impl Into<String>,
     ) {
+        let has_uid = features::current().version() >= KubernetesVersion::V1_37;
+        let node = self.node.as_ref().filter(|_| has_uid);
+        let uid = node.and_then(|node| node.borrow().metadata.uid.clone());
         let object = ObjectReference {
             kind: Some("Node".into()),
             name: Some(name.into()),
-            uid: Some(name.into()),
+            uid: Some(uid.unwrap_or_else(|| name.into())),
             ..Default::default()
         };
         self.push(occurrence(object, warning, reason.into(), message.into()));

@@ -5,6 +5,7 @@
 mod qos;
 mod sums;
 mod swap;
+mod throttling;
 
 use std::collections::BTreeMap;
 
@@ -18,6 +19,7 @@ pub use sums::{
     Amount, PodResources, amount, limit_as_a_whole, pod_requests, pod_resources, requested,
 };
 pub use swap::Swap;
+pub use throttling::Throttling;
 
 /// Length of a CFS period, in microseconds.
 pub const CPU_PERIOD_US: i64 = 100_000;

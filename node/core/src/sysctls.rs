@@ -5,6 +5,8 @@
 use std::fmt::{Display, Formatter};
 use std::str::FromStr;
 
+use features::KubernetesVersion;
+
 /// The maximum length of a sysctl name, in bytes.
 const MAX_NAME_LENGTH: usize = 253;
 const PATTERN_REGEX: &str =
@@ -24,6 +26,11 @@ const SAFE: [(&str, (u32, u32)); 12] = [
     ("net.ipv4.tcp_keepalive_probes", (4, 5)),
     ("net.ipv4.tcp_rmem", (4, 15)),
     ("net.ipv4.tcp_wmem", (4, 15)),
+];
+/// The sysctls that are safe from Kubernetes 1.37 on, in the same form.
+const SAFE_SINCE_1_37: [(&str, (u32, u32)); 2] = [
+    ("net.ipv4.tcp_slow_start_after_idle", (4, 15)),
+    ("net.ipv4.tcp_notsent_lowat", (4, 6)),
 ];
 
 /// The kernel namespace that isolates a sysctl of one pod from other pods.
@@ -173,9 +180,9 @@ impl FromStr for UnsafeSysctls {
     }
 }
 
-/// All sysctls that pods on this node may set.
+/// All sysctls that pods on this node may set, each with the first version of Kubernetes that allows it.
 #[derive(Debug, Clone, Default)]
-pub struct Allowlist(Vec<Pattern>);
+pub struct Allowlist(Vec<(Pattern, KubernetesVersion)>);
 
 impl Allowlist {
     /// Builds the allowlist from the sysctls that are safe on this kernel release (such as `6.1.0-18-amd64`) and the allowed unsafe
@@ -184,9 +191,13 @@ impl Allowlist {
         let mut numbers = kernel.split(|c: char| !c.is_ascii_digit());
         let mut number = || numbers.next().and_then(|n| n.parse().ok()).unwrap_or(0);
         let version = (number(), number());
-        let safe = SAFE.iter().filter(|(_, since)| version >= *since);
-        let safe = safe.filter_map(|(name, _)| name.parse().ok());
-        Allowlist(safe.chain(others.0.iter().cloned()).collect())
+        let safe = SAFE.map(|row| (row, KubernetesVersion::OLDEST)).into_iter();
+        let safe = safe.chain(SAFE_SINCE_1_37.map(|row| (row, KubernetesVersion::V1_37)));
+        let safe = safe.filter(|((_, since), _)| version >= *since);
+        let safe = safe.filter_map(|((name, _), since)| Some((name.parse().ok()?, since)));
+        let others = others.0.iter().cloned();
+        let others = others.map(|pattern| (pattern, KubernetesVersion::OLDEST));
+        Allowlist(safe.chain(others).collect())
     }
 
     pub fn check(
@@ -196,8 +207,11 @@ impl Allowlist {
         host_ipc: bool,
     ) -> Result<(), ForbiddenSysctl> {
         let name = normal_name(name);
-        let exact = self.0.iter().find(|p| !p.is_prefix && p.covers(&name));
-        let pattern = exact.or_else(|| self.0.iter().find(|p| p.covers(&name)));
+        let version = features::current().version();
+        let allowed = self.0.iter().filter(|(_, since)| version >= *since);
+        let covering = allowed.map(|(p, _)| p).filter(|p| p.covers(&name));
+        // An exact name goes before a prefix.
+        let pattern = covering.min_by_key(|p| p.is_prefix);
         let Some(Pattern { namespace, .. }) = pattern else {
             return Err(ForbiddenSysctl::NotAllowlisted(name));
         };
@@ -212,5 +226,25 @@ impl Allowlist {
             });
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn safe_sysctls_depend_on_the_versions_of_kubernetes_and_the_kernel() {
+        for (version, kernel, others, is_allowed) in [
+            (KubernetesVersion::V1_37, "6.1.0", "", true),
+            (KubernetesVersion::V1_37, "4.4.0", "", false),
+            (KubernetesVersion::V1_36, "6.1.0", "", false),
+            (KubernetesVersion::V1_36, "6.1.0", "net.ipv4.*", true),
+        ] {
+            features::set(features::Features::of(version));
+            let list = Allowlist::new(kernel, &others.parse().expect("patterns"));
+            let checked = list.check("net.ipv4.tcp_notsent_lowat", false, false);
+            assert_eq!(checked.is_ok(), is_allowed, "{version} {kernel} {others}");
+        }
     }
 }

@@ -96,6 +96,7 @@ pub struct Pods {
     mirrors: watch::Sender<Mirrors>,
     /// Signals that the worker of a static pod has begun or ended.
     static_workers: watch::Sender<()>,
+    updates: watch::Sender<()>,
 }
 
 impl Pods {
@@ -113,6 +114,7 @@ impl Pods {
             listing: tokio::sync::Mutex::default(),
             mirrors: watch::Sender::new(Mirrors::new()),
             static_workers: watch::Sender::new(()),
+            updates: watch::Sender::new(()),
         })
     }
 
@@ -128,6 +130,20 @@ impl Pods {
             .values()
             .map(Handle::with_local_status)
             .collect()
+    }
+
+    /// As [`Self::with_local_status`], and tells for each pod whether its worker has computed that status yet.
+    pub fn with_status_origin(&self) -> Vec<(Arc<Pod>, bool)> {
+        let one = |handle: &Handle| {
+            let is_local = handle.wakers.progress.borrow().status.is_some();
+            (handle.with_local_status(), is_local)
+        };
+        self.handles.lock().values().map(one).collect()
+    }
+
+    /// Returns a receiver that is notified whenever a worker has computed its pod's status, or has ended.
+    pub fn updates(&self) -> watch::Receiver<()> {
+        self.updates.subscribe()
     }
 
     /// Notifies those who wait for any change in the runtime.
@@ -211,7 +227,11 @@ impl Pods {
     }
 
     fn start(&self, mut desired: Desired, rejection: Option<Rejection>) -> Handle {
-        let wakers = Wakers::default();
+        let updates = self.updates.clone();
+        let wakers = Wakers {
+            updates: updates.clone(),
+            ..Wakers::default()
+        };
         let pod = desired.pod.clone();
         let uid = spec::uid(&pod).to_string();
         if spec::has_ended(&pod) || rejection.is_some() {
@@ -232,6 +252,7 @@ impl Pods {
                 () = stop.cancelled() => return,
                 () = work.instrument(span) => drop(handles.lock().remove(&uid)),
             }
+            updates.send_replace(());
             if let Some(static_workers) = static_workers {
                 static_workers.send_replace(());
             }

@@ -23,9 +23,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use component_metrics::{Component, DEFAULT_BUCKETS, HistogramVec};
+use features::Gate;
 use k8s_openapi::api::core::v1::Pod;
 use node_core::config::AgentConfig;
-use node_core::requirements::{PodResources, Swap, pod_resources};
+use node_core::requirements::{PodResources, Swap, Throttling, pod_resources};
 use node_core::spec;
 use node_runtime::container_runtime::Runtime;
 use tokio::sync::{Mutex, Notify};
@@ -75,6 +76,7 @@ pub struct Cgroups {
     settings: Settings,
     cpu_manager: CpuManager,
     swap: Swap,
+    throttling: Option<Throttling>,
     /// The lock that is held while limits are set.
     writing: Arc<Mutex<()>>,
     requests_changed: Arc<Notify>,
@@ -101,6 +103,23 @@ fn swap_for_pods(config: &AgentConfig, machine: &Machine) -> Swap {
     }
 }
 
+fn throttling(
+    config: &AgentConfig,
+    machine: &Machine,
+    reservations: Reservations,
+) -> Option<Throttling> {
+    let factor = config.kubelet.memory_throttling_factor?;
+    let unified = Tree::detect().unified;
+    if !unified || !features::enabled(Gate::MemoryQoS) {
+        tracing::warn!(
+            "--memory-throttling-factor has no effect: it needs cgroup v2 and the feature gate MemoryQoS"
+        );
+    }
+    let reserved = reservations.total().memory_bytes;
+    let node_bytes = machine.memory_bytes.saturating_sub(reserved);
+    unified.then_some(Throttling { factor, node_bytes })
+}
+
 impl Cgroups {
     /// Detects the cgroup tree without any settings, which is enough to read it and to remove pods.
     pub fn detect(driver: Driver) -> Cgroups {
@@ -111,6 +130,7 @@ impl Cgroups {
             settings: Settings::default(),
             cpu_manager: CpuManager::default(),
             swap: Swap::default(),
+            throttling: None,
             writing: Arc::default(),
             requests_changed: Arc::default(),
         }
@@ -127,6 +147,7 @@ impl Cgroups {
             settings: Settings::new(&config.kubelet, Reserve::capacity(machine), reservations),
             cpu_manager: CpuManager::open(config, reservations.total().cpu_millis),
             swap: swap_for_pods(config, machine),
+            throttling: throttling(config, machine, reservations),
             ..Cgroups::detect(driver)
         };
         tracing::info!(
@@ -158,6 +179,11 @@ impl Cgroups {
 
     pub fn swap(&self) -> Swap {
         self.swap
+    }
+
+    /// Returns the configured throttling of memory. It applies only while the gate `MemoryQoS` is on.
+    pub fn throttling(&self) -> Option<Throttling> {
+        self.throttling
     }
 
     pub fn cpu_manager(&self) -> &CpuManager {
@@ -259,7 +285,13 @@ impl Cgroups {
 
     fn pod_limits(&self, pod: &Pod, sum: PodResources) -> Vec<Limit> {
         let is_pinned = self.cpu_manager.has_exclusive_cpus(spec::uid(pod));
-        self.settings.pod_limits(sum, is_pinned)
+        let mut limits = self.settings.pod_limits(sum, is_pinned);
+        if let Some(throttling) = self.throttling {
+            let high = throttling.of_pod(pod, sum.memory_limit);
+            let high = high.filter(|_| features::enabled(Gate::MemoryQoS));
+            limits.push(Limit::MemoryHigh(high));
+        }
+        limits
     }
 
     /// Returns the limits that the kernel supports, rounded to what the driver can store.

@@ -24,6 +24,8 @@ pub struct Machine {
     pub kernel: String,
     pub os_image: String,
     pub architecture: &'static str,
+    /// Whether the agent runs in a user namespace other than the kernel's first one.
+    pub in_user_namespace: bool,
 }
 
 fn read(path: &str) -> String {
@@ -57,6 +59,7 @@ impl Machine {
                 .map(|u| u.release().to_string_lossy().into_owned())
                 .unwrap_or_default(),
             os_image: pretty.map_or("Linux".into(), |p| p.trim_matches('"').to_string()),
+            in_user_namespace: maps_users(&read("/proc/self/uid_map")),
             architecture: match std::env::consts::ARCH {
                 "x86_64" => "amd64",
                 "aarch64" => "arm64",
@@ -64,6 +67,11 @@ impl Machine {
             },
         }
     }
+}
+
+/// Returns whether a `uid_map` is that of a user namespace. The map is empty on a kernel that has none.
+fn maps_users(uid_map: &str) -> bool {
+    !uid_map.is_empty() && !uid_map.split_whitespace().eq(["0", "0", "4294967295"])
 }
 
 fn huge_pages() -> BTreeMap<String, u64> {
@@ -91,4 +99,19 @@ fn huge_pages() -> BTreeMap<String, u64> {
         Some((size, count * kilobytes * 1024))
     };
     entries.filter_map(one).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_a_map_of_some_users_is_a_user_namespace() {
+        for (uid_map, expected) in [
+            ("", false),
+            ("0          0 4294967295", false),
+            ("0     100000      65536", true),
+            ("0 1000 1\n1 100000 65536", true),
+        ] {
+            assert_eq!(super::maps_users(uid_map), expected, "{uid_map}");
+        }
+    }
 }

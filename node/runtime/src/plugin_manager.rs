@@ -4,6 +4,7 @@
 //! Upstream: `pkg/kubelet/pluginmanager`.
 
 mod authority;
+pub mod rate_limit;
 pub mod socket;
 
 use std::collections::HashMap;

@@ -13,7 +13,7 @@ use node_resources::{devices, enforcement, eviction, stats};
 use node_runtime::gc;
 use node_server::healthz::startup_check;
 use node_server::server::Listeners;
-use node_server::{server, tunnel};
+use node_server::{pods_api, server, tunnel};
 use node_volumes::{CapacityDependencies, Volumes};
 
 use super::Agent;
@@ -53,6 +53,11 @@ pub(super) async fn start(agent: &Agent, listeners: Listeners) {
     shutdown::start(tasks, config, &pods);
     start_resources(agent, &parts, pods.clone());
     serve(agent, &parts, listeners, pods.clone());
+    let state = (parts.volumes.kubelet_dir().pods_api(), pods.clone());
+    let encode = config.encode_pod;
+    tasks.keep_running("pods-api-socket", state, move |(directory, pods)| {
+        pods_api::serve(directory, pods, encode)
+    });
     static_pods::start(tasks, config, &agent.client, &pods, saved).await;
     let offline = Offline {
         config: config.clone(),

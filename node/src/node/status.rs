@@ -8,6 +8,7 @@ pub(super) mod events;
 use std::collections::{BTreeMap, BTreeSet};
 
 use corev1_helpers::quantity::value;
+use features::{Gate, KubernetesVersion};
 use jiff::Timestamp;
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{
@@ -99,16 +100,18 @@ fn quantities(machine: &Machine, pods: u32, millis: u64, memory: u64, disk: u64)
     } else {
         format!("{millis}m")
     };
+    let disk = if features::current().version() >= KubernetesVersion::V1_37 {
+        disk.to_string()
+    } else {
+        format!("{}Ki", disk / 1024)
+    };
     let mut map = BTreeMap::from([
         ("cpu".to_string(), Quantity(cpu)),
         (
             "memory".to_string(),
             Quantity(format!("{}Ki", memory / 1024)),
         ),
-        (
-            "ephemeral-storage".to_string(),
-            Quantity(format!("{}Ki", disk / 1024)),
-        ),
+        ("ephemeral-storage".to_string(), Quantity(disk)),
         ("pods".to_string(), Quantity(pods.to_string())),
     ]);
     for (size, bytes) in &machine.huge_pages {
@@ -234,7 +237,8 @@ fn info(machine: &Machine, runtime: &RuntimeView) -> NodeSystemInfo {
         machine_id: machine.machine_id.clone(),
         operating_system: "linux".into(),
         os_image: machine.os_image.clone(),
-        running_in_user_namespace: None,
+        running_in_user_namespace: features::enabled(Gate::KubeletInUserNamespace)
+            .then_some(machine.in_user_namespace),
         system_uuid: machine.system_uuid.clone(),
         swap: (machine.swap_bytes > 0).then(|| NodeSwapStatus {
             capacity: i64::try_from(machine.swap_bytes).ok(),
@@ -377,6 +381,21 @@ mod tests {
             previous,
             Timestamp::from_second(second).expect("in range"),
         )
+    }
+
+    #[test]
+    fn storage_and_user_namespace_are_reported_as_the_version_has_them() {
+        for (version, storage, in_user_namespace) in [
+            (KubernetesVersion::V1_37, "1099511627776", Some(false)),
+            (KubernetesVersion::V1_36, "1073741824Ki", None),
+        ] {
+            features::set(features::Features::of(version));
+            let status = build(&runtime(true), &NodeStatus::default(), 1);
+            let capacity = status.capacity.expect("a capacity");
+            assert_eq!(capacity["ephemeral-storage"].0, storage);
+            let info = status.node_info.expect("the node's info");
+            assert_eq!(info.running_in_user_namespace, in_user_namespace);
+        }
     }
 
     #[test]

@@ -101,6 +101,10 @@ impl KubeletDir {
         self.root.join(POD_RESOURCES)
     }
 
+    pub fn pods_api(&self) -> PathBuf {
+        self.root.join("pods-api")
+    }
+
     /// Resolves a driver's endpoint. Returns the socket's path for the agent, and the path under which that driver knows the kubelet
     /// directory.
     pub fn resolve(&self, endpoint: &str) -> (PathBuf, PathBuf) {

@@ -52,7 +52,7 @@ impl Tokens {
         self.cached.lock().retain(|(uid, _, _), _| uid != pod_uid);
     }
 
-    /// Returns a valid service account token for a driver, and its expiry time.
+    /// Returns a valid service account token for a driver or a credential provider, and its expiry time.
     pub(super) async fn plain(
         &self,
         pod: &Pod,

@@ -11,6 +11,7 @@ mod gc;
 mod offline;
 mod pod_certificates;
 mod pods;
+mod pods_api;
 mod proxy;
 mod runtime;
 mod self_fence;

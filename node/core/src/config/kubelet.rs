@@ -108,6 +108,8 @@ pub struct KubeletConfig {
     pub cpu_cfs_quota: bool,
     /// Whether `memorySwap.swapBehavior` is `LimitedSwap`.
     pub limited_swap: bool,
+    /// Where between its memory request and its limit a container is throttled. With `None`, no container is.
+    pub memory_throttling_factor: Option<f64>,
     /// The cgroup driver. With `None`, a driver is chosen that suits the machine and the container runtime.
     pub cgroup_driver: Option<CgroupDriver>,
     pub cpu_manager_policy: CpuManagerPolicy,
@@ -159,6 +161,7 @@ impl Default for KubeletConfig {
             pod_pids_limit: None,
             cpu_cfs_quota: true,
             limited_swap: false,
+            memory_throttling_factor: None,
             cgroup_driver: None,
             cpu_manager_policy: CpuManagerPolicy::None,
             cpu_manager_policy_options: CpuManagerPolicyOptions::default(),

@@ -1,11 +1,14 @@
 //! A container's images: its own, and those that it has as volumes.
 
+use async_trait::async_trait;
+use features::KubernetesVersion;
 use k8s_cri::v1 as cri;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use node_core::fieldref::quote;
 use node_core::objects::Sources;
 use node_core::{metrics, spec};
+use node_runtime::images::node_credentials::{ApiError, ServiceAccounts};
 use node_runtime::images::pull::{ImageRequest, Pull, PullBackoff};
 use node_volumes::ImageVolume;
 
@@ -16,6 +19,23 @@ use crate::kuberuntime::mounts::Images;
 
 /// The delay after the first failed image pull; later failures follow the backoff.
 const PULL_RETRY: SignedDuration = SignedDuration::from_secs(2);
+
+#[async_trait]
+impl ServiceAccounts for HostLauncher {
+    async fn get(&self, namespace: &str, name: &str) -> Result<ServiceAccount, ApiError> {
+        let accounts = kube::Api::<ServiceAccount>::namespaced(self.client.clone(), namespace);
+        Ok(accounts.get(name).await?)
+    }
+
+    async fn token(&self, pod: &Pod, audience: &str) -> Result<String, ApiError> {
+        Ok(self.volumes.volumes.token(pod, audience).await?)
+    }
+}
+
+/// Whether missing pull Secrets get an Event only after a failed pull, and not at each start of a container.
+fn warns_after_failed_pulls() -> bool {
+    features::current().version() >= KubernetesVersion::V1_37
+}
 
 impl HostLauncher {
     pub(super) async fn pull_all(
@@ -30,7 +50,9 @@ impl HostLauncher {
             .get(pod)
             .await
             .map_err(StartError::config)?;
-        self.warn_of_missing_secrets(pod, &sources);
+        if !warns_after_failed_pulls() {
+            self.warn_of_missing_secrets(pod, &sources);
+        }
         let mut pulled = Pulled::default();
         for volume in spec::volumes(pod) {
             let is_mounted = container
@@ -97,6 +119,7 @@ impl HostLauncher {
             limits: &self.pull_limits,
             verifies_credentials: self.config.kubelet.verify_image_pull_credentials,
             node_credentials: &self.node_credentials,
+            service_accounts: self,
             pod,
             image_request,
             sources,
@@ -104,6 +127,9 @@ impl HostLauncher {
         };
         pull.ensure(backoff).await.map_err(|error| {
             let reason = error.waiting.reason;
+            if reason == "ErrImagePull" && warns_after_failed_pulls() {
+                self.warn_of_missing_secrets(pod, sources);
+            }
             let failed = StartError::new(&reason, error.waiting.message);
             let delay = match error.retry_at {
                 Some(at) => at.duration_since(Timestamp::now()),

@@ -49,7 +49,7 @@ static THERMAL_PATHS: LazyLock<Vec<String>> = LazyLock::new(|| {
 
 pub struct HostLauncher {
     pub config: Arc<AgentConfig>,
-    /// The API client with which RuntimeClasses are read.
+    /// The API client with which RuntimeClasses and service accounts are read.
     pub client: kube::Client,
     pub cri: Cri,
     pub recorder: Recorder,

@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 use std::path::Path;
 
+use features::Gate;
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use node_core::requirements::{amount, limit_as_a_whole};
@@ -27,6 +28,7 @@ pub struct Kernel {
     /// Whether swap can be limited.
     pub(crate) counts_swap: bool,
     pub swap: requirements::Swap,
+    pub throttling: Option<requirements::Throttling>,
     /// Sizes of huge pages, in bytes.
     pub huge_pages: Vec<u64>,
     /// Whether CPU limits are not enforced (`--cpu-cfs-quota=false`).
@@ -60,6 +62,7 @@ impl Kernel {
             unified,
             counts_swap: swap,
             swap: cgroups.swap(),
+            throttling: cgroups.throttling(),
             huge_pages: sizes
                 .into_iter()
                 .flatten()
@@ -111,6 +114,13 @@ pub(crate) fn linux_resources(
         unified: unified(kernel, kernel.swap.limit(pod, container)),
         ..Default::default()
     };
+    if let Some(throttling) = kernel.throttling {
+        let high = throttling.of_container(pod, container);
+        let high = high.filter(|_| features::enabled(Gate::MemoryQoS));
+        // Without `max`, a resize would leave the former value.
+        let high = high.map_or("max".to_owned(), |bytes| bytes.to_string());
+        found.unified.insert("memory.high".to_owned(), high);
+    }
     let cpus = kernel.cpu_manager.cpus(spec::uid(pod), &container.name);
     if kernel.ignores_cpu_limits || cpus.as_ref().is_some_and(|cpus| cpus.is_exclusive) {
         found.cpu_quota = NO_QUOTA;
@@ -183,6 +193,27 @@ mod tests {
             (own.memory_limit_in_bytes, own.cpu_quota, own.cpu_shares),
             (1 << 20, 200_000, 1024)
         );
+    }
+
+    #[test]
+    fn containers_are_throttled_only_with_a_factor_and_the_gate() {
+        for (factor, is_on, expected) in [
+            (None, true, None),
+            (Some(0.5), false, Some("max")),
+            (Some(0.5), true, Some("524288")),
+        ] {
+            features::set(features::current().with(Gate::MemoryQoS, is_on));
+            let throttling = factor.map(|factor| requirements::Throttling {
+                factor,
+                node_bytes: 1 << 20,
+            });
+            let kernel = Kernel {
+                throttling,
+                ..Default::default()
+            };
+            let found = of(&kernel, json!({}), json!(null)).unified;
+            assert_eq!(found.get("memory.high").map(String::as_str), expected);
+        }
     }
 
     #[test]

@@ -82,7 +82,11 @@ pub(crate) fn exceeded_limits(pod: &Pod, dns: &ClusterDns) -> Vec<String> {
 }
 
 fn unlimited(pod: &Pod, dns: &ClusterDns) -> DnsConfig {
-    let host = parse(&dns.host);
+    let mut host = parse(&dns.host);
+    if !spec::host_network(pod) {
+        // An address such as `fe80::1%eth0` names an interface of the host.
+        host.servers.retain(|server| !server.contains('%'));
+    }
     let policy = pod
         .spec
         .as_ref()
@@ -206,6 +210,19 @@ mod tests {
     fn pod(spec: Value) -> Pod {
         serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n"}, "spec": spec}))
             .expect("a pod")
+    }
+
+    #[test]
+    fn only_pods_on_the_host_network_get_scoped_nameservers() {
+        let dns = ClusterDns {
+            host: "nameserver fe80::1%3\nnameserver 192.0.2.1".into(),
+            ..Default::default()
+        };
+        for (host_network, expected) in [(false, "192.0.2.1"), (true, "fe80::1%3 192.0.2.1")] {
+            let pod = json!({"spec": {"containers": [], "dnsPolicy": "Default", "hostNetwork": host_network}});
+            let pod: Pod = serde_json::from_value(pod).expect("a pod");
+            assert_eq!(dns_config(&pod, &dns).servers.join(" "), expected);
+        }
     }
 
     #[test]

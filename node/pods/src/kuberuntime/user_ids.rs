@@ -96,7 +96,8 @@ impl UserIds {
         let first = match used.get(uid) {
             Some(first) => *first,
             None => {
-                let first = (1..=u32::MAX / LENGTH)
+                // The last range holds the id 2^32-1, which the kernel does not map.
+                let first = (1..u32::MAX / LENGTH)
                     .map(|range| range * LENGTH)
                     .find(|first| !used.values().any(|taken| taken == first))
                     .ok_or(AllocateError::Exhausted)?;

@@ -2,6 +2,7 @@
 //!
 //! Upstream: `pkg/kubelet/status/generate.go`.
 
+use features::KubernetesVersion;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -154,6 +155,18 @@ fn ready_to_start(pod: &Pod, observed: &Observed) -> ConditionState {
     if ready && !observed.finished {
         return ConditionState::yes("PodReadyToStartContainers");
     }
+    if features::current().version() >= KubernetesVersion::V1_37 {
+        let message = match observed.sandboxes.first() {
+            None => "no pod sandbox exists",
+            Some(newest) if newest.ready && !observed.finished => "pod sandbox has no IP address",
+            Some(_) => "pod sandbox is not ready",
+        };
+        return ConditionState::no(
+            "PodReadyToStartContainers",
+            "PodSandboxNotReady",
+            message.into(),
+        );
+    }
     ConditionState {
         type_: "PodReadyToStartContainers",
         status: "False",
@@ -276,5 +289,52 @@ fn ready(pod: &Pod, containers: &ConditionState) -> ConditionState {
         ConditionState::yes("Ready")
     } else {
         ConditionState::no("Ready", "ReadinessGatesNotReady", unmet.join(", "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::observed::Sandbox;
+
+    #[test]
+    fn a_pod_says_why_it_is_not_ready_to_start_containers() {
+        for (version, is_ready, expected) in [
+            (
+                KubernetesVersion::V1_37,
+                None,
+                Some("no pod sandbox exists"),
+            ),
+            (
+                KubernetesVersion::V1_37,
+                Some(false),
+                Some("pod sandbox is not ready"),
+            ),
+            (
+                KubernetesVersion::V1_37,
+                Some(true),
+                Some("pod sandbox has no IP address"),
+            ),
+            (KubernetesVersion::V1_36, None, None),
+        ] {
+            features::set(features::Features::of(version));
+            let sandbox = is_ready.map(|ready| Sandbox {
+                id: "s".into(),
+                attempt: 0,
+                ready,
+                host_network: false,
+                ips: Vec::new(),
+                created_at: 1,
+            });
+            let observed = Observed {
+                sandboxes: Vec::from_iter(sandbox),
+                ..Default::default()
+            };
+            let state = ready_to_start(&Pod::default(), &observed);
+            assert_eq!(
+                (state.status, state.message.as_deref()),
+                ("False", expected)
+            );
+        }
     }
 }

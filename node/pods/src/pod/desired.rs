@@ -94,4 +94,6 @@ pub struct Wakers {
     /// The API object to which the status is written, updated with every change: the pod itself, or the mirror of a static pod.
     pub(crate) object: watch::Sender<Option<Arc<Pod>>>,
     pub progress: watch::Sender<Progress>,
+    /// Signals that a pod of the node has a new status, or is gone. All workers share it.
+    pub(crate) updates: watch::Sender<()>,
 }

@@ -339,6 +339,7 @@ impl Worker {
         self.wakers
             .progress
             .send_modify(|p| p.status = Some(status.clone()));
+        self.wakers.updates.send_replace(());
         if let Some(writer) = &self.status {
             writer.write(status.clone());
         }

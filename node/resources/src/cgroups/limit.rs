@@ -17,6 +17,8 @@ pub(super) enum Limit {
     Quota(Option<u64>),
     /// The memory limit, in bytes.
     Memory(Option<u64>),
+    /// The memory usage in bytes above which the kernel throttles. Only cgroup v2 has it.
+    MemoryHigh(Option<u64>),
     Pids(Option<u64>),
 }
 
@@ -24,7 +26,7 @@ impl Limit {
     pub(super) fn controller(self) -> &'static str {
         match self {
             Limit::Shares(_) | Limit::Quota(_) => "cpu",
-            Limit::Memory(_) => "memory",
+            Limit::Memory(_) | Limit::MemoryHigh(_) => "memory",
             Limit::Pids(_) => "pids",
         }
     }
@@ -37,6 +39,7 @@ impl Limit {
             (Limit::Quota(_), false) => "cpu.cfs_quota_us",
             (Limit::Memory(_), true) => "memory.max",
             (Limit::Memory(_), false) => "memory.limit_in_bytes",
+            (Limit::MemoryHigh(_), _) => "memory.high",
             (Limit::Pids(_), _) => "pids.max",
         }
     }
@@ -47,7 +50,10 @@ impl Limit {
             // Weights are 1 to 10000 where shares are 2 to 262144.
             Limit::Shares(shares) if unified => Some(1 + shares.saturating_sub(2) * 9999 / 262_142),
             Limit::Shares(shares) => Some(shares),
-            Limit::Quota(value) | Limit::Memory(value) | Limit::Pids(value) => value,
+            Limit::Quota(value)
+            | Limit::Memory(value)
+            | Limit::MemoryHigh(value)
+            | Limit::Pids(value) => value,
         }
     }
 
@@ -67,7 +73,9 @@ impl Limit {
     /// Returns whether the value `found` in the cgroup file matches this limit.
     pub(super) fn holds(self, unified: bool, found: Option<u64>) -> bool {
         match (self, found) {
-            (Limit::Memory(Some(bytes)), Some(found)) => bytes.abs_diff(found) < LARGEST_PAGE,
+            (Limit::Memory(Some(bytes)) | Limit::MemoryHigh(Some(bytes)), Some(found)) => {
+                bytes.abs_diff(found) < LARGEST_PAGE
+            }
             _ => self.value(unified) == found,
         }
     }
@@ -95,6 +103,7 @@ impl Limit {
             ),
             (Limit::Memory(_), true) => ("MemoryMax", value),
             (Limit::Memory(_), false) => ("MemoryLimit", value),
+            (Limit::MemoryHigh(_), _) => ("MemoryHigh", value),
             (Limit::Pids(_), _) => ("TasksMax", value),
         }
     }

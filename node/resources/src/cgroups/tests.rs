@@ -175,3 +175,28 @@ async fn pod_of_the_other_cgroup_driver_keeps_its_cgroup() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_pod_is_throttled_only_with_a_factor_and_the_gate() {
+    let resources = json!({"requests": {"memory": "10Mi"}, "limits": {"memory": "30Mi"}});
+    let spec = json!({"containers": [{"name": "c"}], "resources": resources});
+    let pod = json!({"metadata": {"uid": "a"}, "spec": spec});
+    let pod: Pod = serde_json::from_value(pod).unwrap();
+    for (factor, is_on, expected) in [
+        (None, true, None),
+        (Some(0.5), false, None),
+        (Some(0.5), true, Some("20971520")),
+    ] {
+        features::set(features::current().with(features::Gate::MemoryQoS, is_on));
+        let mut node = Node::new(true, &KubeletConfig::default());
+        node.cgroups.throttling = factor.map(|factor| node_core::requirements::Throttling {
+            factor,
+            node_bytes: 900 * MI,
+        });
+        node.cgroups.create_pod(&pod).await.expect("a cgroup");
+        let directory = node.cgroups.directory("memory", "/kubepods/burstable/poda");
+        assert!(directory.is_dir());
+        let high = std::fs::read_to_string(directory.join("memory.high")).ok();
+        assert_eq!(high.as_deref(), expected);
+    }
+}

@@ -4,14 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use node_core::pod_set::PodSet;
 use node_core::{metrics, spec};
+use node_runtime::plugin_manager::rate_limit::RateLimit;
 use node_runtime::plugin_manager::socket;
-use parking_lot::Mutex;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 use xebec_proto::podresources as pb;
@@ -23,29 +22,10 @@ use crate::devices::Dependencies;
 
 const SOCKET: &str = "kubelet.sock";
 
-/// The interval between requests under the kubelet's rate limit: 100 requests a second, with a burst of 10.
-const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
-const BURST: u32 = 10;
-
 struct Lister {
     deps: Arc<Dependencies>,
     pods: Arc<dyn PodSet>,
     rate_limit: RateLimit,
-}
-
-/// A token bucket, kept as the time at which it is full again.
-struct RateLimit(Mutex<Instant>);
-
-impl RateLimit {
-    fn allows(&self, now: Instant) -> bool {
-        let mut full_at = self.0.lock();
-        let next = now.max(*full_at) + REQUEST_INTERVAL;
-        let is_allowed = next <= now + REQUEST_INTERVAL * BURST;
-        if is_allowed {
-            *full_at = next;
-        }
-        is_allowed
-    }
 }
 
 /// Serves the pod-resources API. Returns only if the socket fails or is removed.
@@ -54,7 +34,7 @@ pub(super) async fn serve(deps: Arc<Dependencies>, pods: Arc<dyn PodSet>) {
     let routes = Routes::new(PodResourcesListerServer::new(Lister {
         deps,
         pods,
-        rate_limit: RateLimit(Mutex::new(Instant::now())),
+        rate_limit: RateLimit::default(),
     }));
     if let Err(error) = socket::serve(&path, routes).await {
         tracing::warn!(%error, path = %path.display(), "failed to serve the pod-resources socket");
@@ -63,9 +43,7 @@ pub(super) async fn serve(deps: Arc<Dependencies>, pods: Arc<dyn PodSet>) {
 
 impl Lister {
     fn admit(&self) -> Result<(), Status> {
-        if !self.rate_limit.allows(Instant::now()) {
-            return Err(Status::resource_exhausted("rejected by rate limit"));
-        }
+        self.rate_limit.admit()?;
         metrics::devices::pod_resources_requested();
         Ok(())
     }
@@ -180,21 +158,5 @@ impl PodResourcesLister for Lister {
         };
         let pod_resources = Some(self.pod(&pod));
         Ok(Response::new(pb::GetPodResourcesResponse { pod_resources }))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn requests_beyond_the_burst_are_rejected_until_time_has_passed() {
-        let start = Instant::now();
-        let limit = RateLimit(Mutex::new(start));
-        let allowed = [0, 5, 30, 60_000].map(|millis| {
-            let now = start + Duration::from_millis(millis);
-            (0..50).filter(|_| limit.allows(now)).count()
-        });
-        assert_eq!(allowed, [10, 0, 3, 10]);
     }
 }

@@ -5,10 +5,12 @@
 mod config;
 #[cfg(test)]
 mod tests;
+mod token;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
@@ -20,6 +22,9 @@ use tokio::process::Command;
 use tokio::sync::Mutex;
 
 pub(super) use config::load;
+pub(super) use token::Requester;
+use token::{Account, Subject};
+pub use token::{ApiError, ServiceAccounts};
 
 use super::keyring;
 use super::keyring::Credential;
@@ -35,9 +40,19 @@ pub(super) struct Provider {
     spec: config::Spec,
     program: PathBuf,
     default_cache_duration: SignedDuration,
-    /// The cached responses, keyed by repository, by registry, or by the empty name for all images. The lock is held while the plugin runs,
-    /// so that many pods run it only once.
-    cache: Mutex<HashMap<String, Cached>>,
+    caches: parking_lot::Mutex<HashMap<Option<Scope>, Arc<Cache>>>,
+}
+
+/// The cached responses of one scope, keyed by repository, by registry, or by the empty name for all images. The lock is held while the
+/// plugin runs, so that many pods run it only once.
+type Cache = Mutex<HashMap<String, Cached>>;
+
+/// The pods that share responses: those of one service account with the same annotations, or those with one token.
+#[derive(PartialEq, Eq, Hash)]
+struct Scope {
+    account_uid: String,
+    annotations: BTreeMap<String, String>,
+    token: Option<String>,
 }
 
 /// A provider's cached credentials. Their validity is measured by the wall clock, which also runs while the machine sleeps.
@@ -77,6 +92,12 @@ pub(super) enum ProviderError {
         "its output is not a CredentialProviderResponse of {0} with a valid cacheKeyType and cacheDuration"
     )]
     Response(String),
+    #[error("cannot get the pod's service account: {0}")]
+    Account(ApiError),
+    #[error("cannot get a token of the pod's service account: {0}")]
+    Token(ApiError),
+    #[error("it returned the token as a password, which needs tokenAttributes.cacheType: Token")]
+    TokenAsPassword,
 }
 
 impl Provider {
@@ -84,14 +105,55 @@ impl Provider {
         &self.spec.name
     }
 
+    pub(super) fn uses_tokens(&self) -> bool {
+        self.spec.token_attributes.is_some()
+    }
+
     /// Returns the provider's credentials for `repository`, which is an image's full name without tag and digest.
-    pub(super) async fn provide(&self, repository: &str) -> Result<Entries, ProviderError> {
+    pub(super) async fn provide(
+        &self,
+        repository: &str,
+        requester: Requester<'_>,
+    ) -> Result<Entries, ProviderError> {
         let mut patterns = self.spec.match_images.iter();
         if !patterns.any(|pattern| keyring::covers(pattern, repository)) {
             return Ok(Vec::new());
         }
+        let Some(attributes) = &self.spec.token_attributes else {
+            return self.provide_for(repository, None).await;
+        };
+        let subject = tokio::time::timeout(TIMEOUT, attributes.subject(requester)).await;
+        match subject.map_err(|elapsed| ProviderError::Account(elapsed.into()))?? {
+            Subject::Node => self.provide_for(repository, None).await,
+            Subject::Account(account) => self.provide_for(repository, Some(&account)).await,
+            Subject::Nobody => Ok(Vec::new()),
+        }
+    }
+
+    /// Returns the cache of a service account, or that of the node. It also drops the caches whose responses have all expired.
+    fn cache(&self, account: Option<&Account>) -> Arc<Cache> {
+        let scope = account.map(|account| Scope {
+            account_uid: account.uid.clone(),
+            annotations: account.annotations.clone(),
+            token: account.is_cached_by_token.then(|| account.token.clone()),
+        });
+        let (mut caches, now) = (self.caches.lock(), Timestamp::now());
+        caches.retain(|_, cache| {
+            // A cache that is shared is in use.
+            let unused = Arc::get_mut(cache).map(Mutex::get_mut);
+            unused.is_none_or(|all| all.values().any(|cached| cached.valid.contains(&now)))
+        });
+        caches.entry(scope).or_default().clone()
+    }
+
+    async fn provide_for(
+        &self,
+        repository: &str,
+        account: Option<&Account>,
+    ) -> Result<Entries, ProviderError> {
         let registry = repository.split('/').next().unwrap_or_default();
-        let mut cache = self.cache.lock().await;
+        let cache = self.cache(account);
+        let mut cache = cache.lock().await;
         let now = Timestamp::now();
         cache.retain(|_, cached| cached.valid.contains(&now));
         if let Some(cached) = [repository, registry, ""]
@@ -100,7 +162,7 @@ impl Provider {
         {
             return Ok(cached.entries.clone());
         }
-        let output = tokio::time::timeout(TIMEOUT, self.run(repository)).await;
+        let output = tokio::time::timeout(TIMEOUT, self.run(repository, account)).await;
         let output = output.map_err(|_| ProviderError::Timeout)??;
         let invalid = || ProviderError::Response(self.spec.api_version.clone());
         let (response, duration) = self.parse(&output).ok_or_else(invalid)?;
@@ -109,7 +171,16 @@ impl Provider {
             CacheKeyType::Registry => registry,
             CacheKeyType::Global => "",
         };
-        let entries = keyring::entries(&response.auth, "").unwrap_or_default();
+        let holder = account.map_or("", |account| &account.uid);
+        let entries = keyring::entries(&response.auth, holder).unwrap_or_default();
+        // The cache would give one pod's token to other pods.
+        if let Some(account) = account.filter(|account| !account.is_cached_by_token)
+            && entries
+                .iter()
+                .any(|(_, c)| c.auth.password == account.token)
+        {
+            return Err(ProviderError::TokenAsPassword);
+        }
         let cached = Cached {
             entries: entries.clone(),
             valid: now..now.checked_add(duration).unwrap_or(Timestamp::MAX),
@@ -118,7 +189,11 @@ impl Provider {
         Ok(entries)
     }
 
-    async fn run(&self, repository: &str) -> Result<Vec<u8>, ProviderError> {
+    async fn run(
+        &self,
+        repository: &str,
+        account: Option<&Account>,
+    ) -> Result<Vec<u8>, ProviderError> {
         let environment = self.spec.env.iter().flatten();
         let mut child = Command::new(&self.program)
             .args(self.spec.args.iter().flatten())
@@ -130,7 +205,13 @@ impl Provider {
             .stderr(Stdio::piped())
             .kill_on_drop(true)
             .spawn()?;
-        let request = json!({"kind": "CredentialProviderRequest", "apiVersion": self.spec.api_version, "image": repository});
+        let mut request = json!({"kind": "CredentialProviderRequest", "apiVersion": self.spec.api_version, "image": repository});
+        if let Some(account) = account {
+            request["serviceAccountToken"] = json!(account.token);
+            if !account.annotations.is_empty() {
+                request["serviceAccountAnnotations"] = json!(account.annotations);
+            }
+        }
         if let Some(mut input) = child.stdin.take() {
             // A plugin need not read it.
             let _ = input.write_all(format!("{request}\n").as_bytes()).await;
@@ -138,6 +219,9 @@ impl Provider {
         let output = child.wait_with_output().await?;
         if !output.status.success() {
             let mut errors = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+            if let Some(account) = account {
+                errors = errors.replace(&account.token, "[token]");
+            }
             truncate(&mut errors, MAX_ERROR_BYTES);
             return Err(ProviderError::Failed(output.status, errors));
         }

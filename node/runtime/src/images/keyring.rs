@@ -20,7 +20,8 @@ pub struct Credential {
     pub auth: AuthConfig,
     /// The hash of the user and password. Credentials with equal hashes give access to the same images.
     pub hash: String,
-    /// The uid of the Secret; empty for the node's own credentials.
+    /// The uid of the Secret, or of the service account for which a provider returned the credential. It is empty for the node's own
+    /// credentials.
     pub secret: String,
 }
 

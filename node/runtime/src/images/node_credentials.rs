@@ -1,4 +1,4 @@
-//! The registry credentials that every pod of the node has: its `config.json`, and what credential providers return.
+//! The registry credentials that the node gives its pods: its `config.json`, and what credential providers return.
 //!
 //! Upstream: `pkg/credentialprovider/config.go`, `pkg/credentialprovider/plugin/plugins.go`.
 
@@ -8,7 +8,8 @@ use file_util::text_file;
 use node_core::config::AgentConfig;
 use serde_json::Value;
 
-use super::credential_provider::Provider;
+pub use super::credential_provider::{ApiError, ServiceAccounts};
+use super::credential_provider::{Provider, Requester};
 use super::keyring::Credential;
 use super::{credential_provider, keyring};
 
@@ -47,11 +48,37 @@ impl NodeCredentials {
     }
 
     /// The credentials for an image, the most specific first, and the names of the providers that failed.
-    pub(super) async fn lookup(&self, image: &str) -> (Vec<Credential>, Vec<String>) {
-        let (mut all, mut failed) = (self.read_file(), Vec::new());
-        let repository = keyring::full_name(image);
+    pub(super) async fn lookup(
+        &self,
+        image: &str,
+        requester: Requester<'_>,
+    ) -> (Vec<Credential>, Vec<String>) {
+        self.ask(image, requester, self.read_file(), |_| true).await
+    }
+
+    /// The credentials for an image that providers return for the token of the pod's service account.
+    pub(super) async fn of_service_account(
+        &self,
+        image: &str,
+        requester: Requester<'_>,
+    ) -> Vec<Credential> {
+        let asked = self.ask(image, requester, Vec::new(), Provider::uses_tokens);
+        asked.await.0
+    }
+
+    async fn ask(
+        &self,
+        image: &str,
+        requester: Requester<'_>,
+        mut all: Vec<(String, Credential)>,
+        is_asked: fn(&Provider) -> bool,
+    ) -> (Vec<Credential>, Vec<String>) {
+        let (repository, mut failed) = (keyring::full_name(image), Vec::new());
         for provider in &self.providers {
-            match provider.provide(&repository).await {
+            if !is_asked(provider) {
+                continue;
+            }
+            match provider.provide(&repository, requester).await {
                 Ok(entries) => all.extend(entries),
                 Err(error) => {
                     let provider = provider.name();

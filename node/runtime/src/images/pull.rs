@@ -19,9 +19,10 @@ use node_core::objects::Sources;
 use node_core::waiting::Waiting;
 
 use crate::cri::{Cri, describe};
+use crate::images::credential_provider::Requester;
 use crate::images::keyring;
 use crate::images::keyring::{Credential, InvalidSecret};
-use crate::images::node_credentials::NodeCredentials;
+use crate::images::node_credentials::{NodeCredentials, ServiceAccounts};
 pub use limits::PullLimits;
 pub use records::PullRecords;
 
@@ -137,6 +138,7 @@ pub struct Pull<'a> {
     /// Whether a pod needs credentials of its own for an image that another pod has pulled with credentials.
     pub verifies_credentials: bool,
     pub node_credentials: &'a NodeCredentials,
+    pub service_accounts: &'a dyn ServiceAccounts,
     pub pod: &'a Pod,
     pub image_request: ImageRequest<'a>,
     pub sources: &'a Sources,
@@ -158,11 +160,11 @@ impl Pull<'_> {
         })?;
         let policy = self.image_request.policy();
         let credentials = self.credentials(image);
-        let is_allowed = |found: &cri::Image| {
-            let valid = credentials.as_deref().unwrap_or_default();
-            !self.verifies_credentials || self.records.allows(image, found, valid)
+        let valid = credentials.as_deref().unwrap_or_default();
+        let usable = match present {
+            Some(found) if policy != "Always" && self.may_use(&found, valid).await => Some(found),
+            _ => None,
         };
-        let usable = present.filter(|found| policy != "Always" && is_allowed(found));
         match usable {
             Some(found) => {
                 let message = format!(
@@ -192,26 +194,33 @@ impl Pull<'_> {
         }
     }
 
-    /// Returns the pod's credentials for the image's registry. An Event names its pull Secrets that are missing.
+    fn requester(&self) -> Requester<'_> {
+        Requester {
+            pod: self.pod,
+            accounts: self.service_accounts,
+        }
+    }
+
+    /// Returns whether the pod may use an image that is present. Providers run only if the pod's Secrets do not suffice.
+    async fn may_use(&self, found: &cri::Image, of_secrets: &[Credential]) -> bool {
+        let image = self.image_request.image;
+        if !self.verifies_credentials || self.records.allows(image, found, of_secrets) {
+            return true;
+        }
+        let of_account = self
+            .node_credentials
+            .of_service_account(image, self.requester());
+        let of_account = of_account.await;
+        self.records.allows(image, found, &of_account)
+    }
+
+    /// Returns the credentials for the image's registry that the pod's Secrets hold.
     fn credentials(&self, image: &str) -> Result<Vec<Credential>, InvalidSecret> {
         let pull_secrets = self
             .pod
             .spec
             .iter()
             .flat_map(|s| s.image_pull_secrets.iter().flatten());
-        let names = pull_secrets
-            .clone()
-            .map(|reference| reference.name.as_str());
-        let missing =
-            names.filter(|name| !name.is_empty() && !self.sources.secrets.contains_key(*name));
-        let missing = missing.collect::<Vec<_>>().join(", ");
-        if !missing.is_empty() {
-            let message = format!(
-                "Unable to retrieve some image pull secrets ({missing}); attempting to pull the image may not succeed."
-            );
-            self.recorder
-                .warning(self.pod, None, "FailedToRetrieveImagePullSecret", message);
-        }
         let secrets = pull_secrets
             .filter_map(|r| self.sources.secrets.get(&r.name))
             .map(|s| s.as_ref());
@@ -276,7 +285,8 @@ impl Pull<'_> {
             source,
         };
         let intent = self.records.begin(image).map_err(unrecorded)?;
-        let (of_node, failed_providers) = self.node_credentials.lookup(image).await;
+        let (of_node, failed_providers) =
+            self.node_credentials.lookup(image, self.requester()).await;
         let mut candidates: Vec<_> = credentials.iter().chain(&of_node).map(Some).collect();
         if candidates.is_empty() {
             candidates.push(None);
@@ -290,8 +300,9 @@ impl Pull<'_> {
             };
             match pulled {
                 Ok(Some(found)) => {
-                    // Every pod has the node's credentials.
-                    intent.pulled(&found, credential.filter(|c| credentials.contains(c)));
+                    // Every pod has the node's credentials, but not those of a service account.
+                    let is_own = |c: &&Credential| credentials.contains(c) || !c.secret.is_empty();
+                    intent.pulled(&found, credential.filter(is_own));
                     return Ok(found);
                 }
                 Ok(None) => errors.push(AttemptError::NotFound),

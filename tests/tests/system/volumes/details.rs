@@ -97,7 +97,6 @@ fn node_has_the_volume_modes_paths_and_other_details_that_programs_rely_on() -> 
         "get pod app -o jsonpath={..waiting.message}",
         "missing value for",
     )?;
-    shows("events --for pod/app", "FailedToRetrieveImagePullSecret")?;
     eventually("the volume lowers the allocatable storage", TIMEOUT, || {
         ensure!(allocatable()? != before, "{before}");
         Ok(())

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use file_util::text_file;
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 
 use super::Provider;
+use super::token::TokenAttributes;
 use crate::private_yaml;
 use crate::private_yaml::YamlError;
 
@@ -33,7 +33,7 @@ pub(super) struct Spec {
     default_cache_duration: String,
     pub(super) args: Option<Vec<String>>,
     pub(super) env: Option<Vec<Variable>>,
-    token_attributes: Option<IgnoredAny>,
+    pub(super) token_attributes: Option<TokenAttributes>,
 }
 
 #[derive(Deserialize)]
@@ -119,7 +119,7 @@ fn add(path: &Path, bin_dir: &Path, providers: &mut Vec<Provider>) -> Result<(),
             spec,
             program,
             default_cache_duration: duration.ok_or(Cause::Field(index, rule))?,
-            cache: Default::default(),
+            caches: Default::default(),
         });
     }
     Ok(())
@@ -150,10 +150,11 @@ fn broken_rule(spec: &Spec, earlier: &[Provider]) -> Option<&'static str> {
             "matchImages must list hosts with optional port and path, such as *.registry.example",
         ),
         (
-            spec.token_attributes.is_none(),
-            "tokenAttributes: Xebec gives providers no service-account tokens; use the node's identity, or pull Secrets",
+            spec.token_attributes.is_none() || spec.api_version.ends_with("/v1"),
+            "tokenAttributes needs the apiVersion credentialprovider.kubelet.k8s.io/v1",
         ),
     ];
     let broken = rules.into_iter().find(|(holds, _)| !holds);
-    broken.map(|(_, rule)| rule)
+    let of_tokens = || spec.token_attributes.as_ref()?.broken_rule();
+    broken.map(|(_, rule)| rule).or_else(of_tokens)
 }

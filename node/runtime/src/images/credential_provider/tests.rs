@@ -1,6 +1,45 @@
 //! A shell script as a credential provider.
 
+use async_trait::async_trait;
+use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
+
 use super::*;
+
+/// Service accounts whose uid is their name. All but `plain` have a role. A pod's token is named after the pod and the audience.
+struct Accounts;
+
+#[async_trait]
+impl ServiceAccounts for Accounts {
+    async fn get(&self, _: &str, name: &str) -> Result<ServiceAccount, ApiError> {
+        let annotations = (name != "plain").then(|| json!({"role": "r", "unlisted": "u"}));
+        let account = json!({"metadata": {"uid": name, "annotations": annotations}});
+        Ok(serde_json::from_value(account)?)
+    }
+
+    async fn token(&self, pod: &Pod, audience: &str) -> Result<String, ApiError> {
+        Ok(format!("{}@{audience}", node_core::spec::name(pod)))
+    }
+}
+
+/// Asks a provider for a pod that is given as `NAME/SERVICE_ACCOUNT`.
+async fn provide(provider: &Provider, image: &str, pod: &str) -> Result<Entries, ProviderError> {
+    let (name, account) = pod.split_once('/').expect("a slash");
+    let pod = json!({"metadata": {"name": name}, "spec": {"containers": [], "serviceAccountName": account}});
+    let requester = Requester {
+        pod: &serde_json::from_value(pod).expect("a pod"),
+        accounts: &Accounts,
+    };
+    provider.provide(image, requester).await
+}
+
+/// Returns the changes to a configuration that give it valid `tokenAttributes`, with further `changes` to those.
+fn with_tokens(changes: Value) -> Value {
+    let mut attributes = json!({"serviceAccountTokenAudience": "aud", "cacheType": "ServiceAccount", "requireServiceAccount": true});
+    for (key, value) in changes.as_object().into_iter().flatten() {
+        attributes[key] = value.clone();
+    }
+    json!({ "tokenAttributes": attributes })
+}
 
 /// A shell script that acts as a credential provider: it records each request, and prints its argument.
 const PLUGIN: &str =
@@ -46,10 +85,15 @@ async fn provider_responses_are_cached_by_their_key_type_and_duration() {
         let providers = load_with(folder.path(), &response(key_type, duration), Value::Null);
         let provider = providers.expect("it is valid").remove(0);
         for image in ["a.example/x", "a.example/x", "a.example/y", "b.example/x"] {
-            let entries = provider.provide(image).await.expect("a response");
+            let entries = provide(&provider, image, "p/a").await.expect("a response");
             assert_eq!(keyring::matching(image, entries)[0].auth.password, "secret");
         }
-        assert_eq!(provider.provide("quay.io/x").await.expect("no call"), []);
+        assert_eq!(
+            provide(&provider, "quay.io/x", "p/a")
+                .await
+                .expect("no call"),
+            []
+        );
         let requests = std::fs::read_to_string(folder.path().join("requests")).expect("requests");
         let requests = requests.lines().flat_map(serde_json::from_str::<Value>);
         let images: Vec<_> = requests
@@ -72,8 +116,7 @@ async fn provider_failures_are_reported_without_passwords() {
     ] {
         let folder = tempfile::tempdir().expect("a directory");
         let providers = load_with(folder.path(), &response, Value::Null).expect("it is valid");
-        let error = providers[0]
-            .provide("a.example/x")
+        let error = provide(&providers[0], "a.example/x", "p/a")
             .await
             .expect_err("it fails");
         let error = error.to_string();
@@ -95,7 +138,19 @@ fn invalid_provider_config_error_names_the_field() {
             json!({"defaultCacheDuration": "-1s"}),
             "defaultCacheDuration",
         ),
-        (json!({"tokenAttributes": {}}), "tokenAttributes"),
+        (
+            json!({"tokenAttributes": {}}),
+            "serviceAccountTokenAudience",
+        ),
+        (with_tokens(json!({"cacheType": "Pod"})), "cacheType must"),
+        (
+            with_tokens(json!({"requireServiceAccount": false, REQUIRED: ["a"]})),
+            "needs requireServiceAccount",
+        ),
+        (
+            with_tokens(json!({REQUIRED: ["a"], OPTIONAL: ["a"]})),
+            "key once",
+        ),
         (json!({"matchImage": []}), "unknown field `matchImage`"),
     ] {
         let folder = tempfile::tempdir().expect("a directory");
@@ -103,5 +158,67 @@ fn invalid_provider_config_error_names_the_field() {
             .err()
             .expect("it is wrong");
         assert!(error.to_string().contains(expected), "{error}");
+    }
+}
+
+const REQUIRED: &str = "requiredServiceAccountAnnotationKeys";
+const OPTIONAL: &str = "optionalServiceAccountAnnotationKeys";
+
+#[tokio::test]
+async fn providers_get_tokens_and_their_responses_are_cached_by_account_or_token() {
+    // The holders of the credentials that the pods get, and the tokens and annotations with which the provider runs.
+    for (attributes, holders, runs) in [
+        (json!({}), "a a b plain -", "p@aud r@aud s@aud"),
+        (
+            json!({"cacheType": "Token"}),
+            "a a b plain -",
+            "p@aud q@aud r@aud s@aud",
+        ),
+        (
+            json!({REQUIRED: ["role"]}),
+            "a a b - -",
+            "p@aud+role r@aud+role",
+        ),
+        (
+            json!({OPTIONAL: ["role"], "requireServiceAccount": false}),
+            "a a b plain ",
+            "p@aud+role r@aud+role s@aud none",
+        ),
+    ] {
+        let folder = tempfile::tempdir().expect("a directory");
+        let providers = load_with(
+            folder.path(),
+            &response("Global", None),
+            with_tokens(attributes),
+        );
+        let provider = providers.expect("it is valid").remove(0);
+        let mut found = Vec::new();
+        for pod in ["p/a", "q/a", "r/b", "s/plain", "static/"] {
+            let entries = provide(&provider, "a.example/x", pod).await;
+            let first = entries.expect("a response").pop();
+            found.push(first.map_or("-".to_owned(), |(_, credential)| credential.secret));
+        }
+        assert_eq!(found.join(" "), holders);
+        let requests = std::fs::read_to_string(folder.path().join("requests")).expect("requests");
+        let run = |request: Value| {
+            let token = request["serviceAccountToken"].as_str().unwrap_or("none");
+            let annotations = request["serviceAccountAnnotations"].as_object();
+            let keys = annotations.into_iter().flat_map(|all| all.keys());
+            keys.fold(token.to_owned(), |text, key| text + "+" + key)
+        };
+        let requests = requests.lines().flat_map(serde_json::from_str::<Value>);
+        assert_eq!(Vec::from_iter(requests.map(run)).join(" "), runs);
+    }
+}
+
+#[tokio::test]
+async fn a_token_is_a_password_only_if_other_pods_do_not_get_it() {
+    for (cache_type, is_accepted) in [("Token", true), ("ServiceAccount", false)] {
+        let folder = tempfile::tempdir().expect("a directory");
+        let response = response("Global", None).replace("secret", "p@aud");
+        let changes = with_tokens(json!({ "cacheType": cache_type }));
+        let providers = load_with(folder.path(), &response, changes).expect("it is valid");
+        let entries = provide(&providers[0], "a.example/x", "p/a").await;
+        assert_eq!(entries.is_ok(), is_accepted, "{cache_type}");
     }
 }

@@ -25,6 +25,7 @@ const RUNTIME_RETRY: std::time::Duration = std::time::Duration::from_secs(1);
 /// Credentials that the registry has accepted, without the password.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct PullSecret {
+    /// The uid of a Secret or a service account.
     secret: String,
     hash: String,
 }

@@ -1,11 +1,11 @@
-//! Pulls from Debian's docker-registry, which wants TLS and a password: as a mirror, by `config.json` and by a credential provider.
+//! Pulls from Debian's docker-registry, which wants TLS and a password: as a mirror, by `config.json` and by credential providers.
 
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
 use serde_json::json;
-use tests::{Certificates, Cluster, Process, contains, eventually, free_port, run};
+use tests::{Certificates, Cluster, Kubectl, Process, contains, eventually, free_port, run};
 
 use super::{WAIT_TIMEOUT, create_pod, ctr, running, unpacked, until, write_script};
 
@@ -13,6 +13,24 @@ const PASSWORD: &str = "open-sesame";
 /// The registry's htpasswd entry, with the bcrypt hash of the password.
 const HTPASSWD: &str = "me:$2b$04$XfuOF1AoQMmIOWtA/jnoAeJE0ar0onciaBHKEFvgSDPsoU4wK6Hnm";
 const EXAMPLE: &str = "docker.io/library/xebec-example:1";
+const MISSING_SECRET: &str = "FailedToRetrieveImagePullSecret";
+/// The service account that the provider `exchange` serves, and the right of nodes to ask for that provider's audience.
+const ACCOUNT: &str = "
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: audience}
+rules: [{apiGroups: [''], resources: [registry.example], verbs: [request-serviceaccounts-token-audience]}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: audience}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: audience}
+subjects: [{apiGroup: rbac.authorization.k8s.io, kind: Group, name: 'system:nodes'}]
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata: {name: puller, annotations: {example.com/role: reader, example.com/other: x}}
+";
 
 #[test]
 fn images_come_through_a_mirror_with_a_password() -> Result<()> {
@@ -43,14 +61,19 @@ fn images_come_through_a_mirror_with_a_password() -> Result<()> {
     // Under this name registries.yaml has no password for it.
     for name in ["file", "provider", "closed"] {
         let image = format!("localhost:{port}/{name}:1");
-        create_pod(&kubectl, name, &image, json!({}))?;
+        let spec = json!({"imagePullSecrets": [{"name": "missing"}]});
+        create_pod(&kubectl, name, &image, spec)?;
     }
     running(&kubectl, "file")?;
     running(&kubectl, "provider")?;
     let events = || kubectl.run("events --for pod/closed");
     until("the pull is refused", events, |events| {
-        events.contains("Failed to pull image")
+        events.contains("Failed to pull image") && events.contains(MISSING_SECRET)
     })?;
+    let events = kubectl.run("events --for pod/file")?;
+    let has_failed = events.contains("Failed to pull image");
+    ensure!(has_failed || !events.contains(MISSING_SECRET), "{events}");
+    only_the_service_account_uses_its_image(&kubectl, at, port)?;
 
     let search = "find . -type f -perm -o=r ! -path '*/snapshots/*' ! -path '*/rootfs/*' -exec grep -l $0 {} +; \
         grep -l $0 server.log agent/containerd/containerd.log";
@@ -59,6 +82,37 @@ fn images_come_through_a_mirror_with_a_password() -> Result<()> {
         .current_dir(cluster.data_dir());
     let found = run(&mut grep, "")?.stdout;
     ensure!(found.is_empty(), "the password is in {found}");
+    Ok(())
+}
+
+fn only_the_service_account_uses_its_image(kubectl: &Kubectl, at: &Path, port: u16) -> Result<()> {
+    kubectl.run_with("apply -f -", ACCOUNT)?;
+    let image = format!("localhost:{port}/account:1");
+    let puller = json!({"serviceAccountName": "puller"});
+    create_pod(kubectl, "first", &image, puller.clone())?;
+    running(kubectl, "first")?;
+    let request = std::fs::read_to_string(at.join("request.json"))?;
+    let request: serde_json::Value = serde_json::from_str(&request)?;
+    let annotations = &request["serviceAccountAnnotations"];
+    ensure!(
+        *annotations == json!({"example.com/role": "reader"}),
+        "{annotations}"
+    );
+    let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview",
+        "spec": {"token": request["serviceAccountToken"], "audiences": ["registry.example"]}});
+    let user = kubectl.run_with(
+        "create -f - -o jsonpath={.status.user.username}",
+        &review.to_string(),
+    )?;
+    contains(&user, "system:serviceaccount:default:puller")?;
+    for (name, spec, event) in [
+        ("second", puller, "already present on machine"),
+        ("stranger", json!({}), "Failed to pull image"),
+    ] {
+        create_pod(kubectl, name, &image, spec)?;
+        let events = || kubectl.run(&format!("events --for pod/{name}"));
+        until(event, events, |events| events.contains(event))?;
+    }
     Ok(())
 }
 
@@ -102,11 +156,16 @@ configs:
     std::fs::write(at.join("registries.yaml"), registries)?;
     let version = "credentialprovider.kubelet.k8s.io/v1";
     let providers = json!({"apiVersion": "kubelet.config.k8s.io/v1", "kind": "CredentialProviderConfig", "providers": [
-        {"name": "plugin", "apiVersion": version, "matchImages": [format!("localhost:{port}/provider")], "defaultCacheDuration": "1h"}]});
+        {"name": "plugin", "apiVersion": version, "matchImages": [format!("localhost:{port}/provider")], "defaultCacheDuration": "1h"},
+        {"name": "exchange", "apiVersion": version, "matchImages": [format!("localhost:{port}/account")], "defaultCacheDuration": "1h",
+            "tokenAttributes": {"serviceAccountTokenAudience": "registry.example", "cacheType": "ServiceAccount",
+                "requireServiceAccount": true, "requiredServiceAccountAnnotationKeys": ["example.com/role"]}}]});
     std::fs::write(at.join("providers.yaml"), providers.to_string())?;
     let response = json!({"apiVersion": version, "kind": "CredentialProviderResponse", "cacheKeyType": "Image",
         "auth": {format!("localhost:{port}"): {"username": "me", "password": PASSWORD}}});
     write_script(&at.join("plugin"), &format!("echo '{response}'"))?;
+    let exchange = format!("cat >{}/request.json; echo '{response}'", at.display());
+    write_script(&at.join("exchange"), &exchange)?;
     let at = at.display();
     Ok(vec![
         format!("--private-registry={at}/registries.yaml"),
@@ -142,7 +201,7 @@ fn move_example_to_registry(cluster: &Cluster, at: &Path, port: u16) -> Result<(
     if ctr(cluster, "images push --help")?.contains("--local") {
         flags += " --local";
     }
-    for repository in ["proxy/app", "file", "provider", "closed"] {
+    for repository in ["proxy/app", "file", "provider", "account", "closed"] {
         let push = format!("images push {flags} 127.0.0.1:{port}/{repository}:1 {EXAMPLE}");
         eventually("the image is pushed", WAIT_TIMEOUT, || ctr(cluster, &push))?;
     }
