@@ -106,6 +106,14 @@ route add default via $NETWORK.1
 END
 }
 
+# runc freezes a container for a moment, and may be killed meanwhile. In cgroup v1 a frozen process does not die.
+thaw_cgroups() {
+    local state
+    while read -r state; do
+        echo THAWED >"$state" || true
+    done < <(grep -rlE 'FROZEN|FREEZING' --include=freezer.state /sys/fs/cgroup/freezer 2>/dev/null)
+}
+
 # Only here do the paths of their files still show whose they are. A device that is in use is freed with its last mount.
 detach_loop_devices() {
     local backing file
@@ -144,9 +152,9 @@ case ${1-} in
     [ $$ = 1 ] || exit 2
     shift
     trap 'exit 143' TERM
-    # As PID 1 of a namespace, -1 is the processes in it and no others.
-    trap 'kill -KILL -1 2>/dev/null || true; detach_loop_devices' EXIT
     mount_sys
+    # As PID 1 of a namespace, -1 is the processes in it and no others.
+    trap 'kill -KILL -1 2>/dev/null || true; thaw_cgroups; detach_loop_devices' EXIT
     mount_private_directories
     protect_sysctls
     # As under systemd. `unshare` has made all mounts private, so they have no peers outside the sandbox.
