@@ -30,7 +30,7 @@ use crate::support::{
     is_namespace_terminating, join_in_turns, next_availability, owned_and_orphans, owner_reference,
     pod_from_template, route_dependents, route_pods, slow_start,
 };
-use placement::{add_tolerations, pin_to_node, placement, target_node};
+use placement::{add_tolerations, pin_to_node, placement, places_alike, target_node};
 use plan::{NodePods, POD_TEMPLATE_GENERATION, Plan, TEMPLATE_GENERATION};
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -44,6 +44,10 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     enqueue_on_change(&sets, queue);
     let (all, keys) = (sets.clone(), batcher);
     nodes.on_change(move |change| {
+        // Most changes are to a node's status, and must not cost time for every set.
+        if matches!(change, Change::Applied { old: Some(old), new } if places_alike(old, new)) {
+            return;
+        }
         for set in all.list() {
             let concerned = match change {
                 Change::Applied {

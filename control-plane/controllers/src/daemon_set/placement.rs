@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{
     Toleration,
 };
 
-use crate::support::{node_name, taints, tolerates_all};
+use crate::support::{Meta, node_name, taints, tolerates_all};
 
 const NAME_FIELD: &str = "metadata.name";
 
@@ -41,6 +41,13 @@ pub(super) fn placement(set: &DaemonSet, node: &Node) -> Placement {
     } else {
         Placement::Avoid
     }
+}
+
+/// Returns whether two versions of a node have the same placement for every daemon set.
+///
+/// Upstream: `shouldIgnoreNodeUpdate`.
+pub(super) fn places_alike(old: &Node, new: &Node) -> bool {
+    old.labels() == new.labels() && taints(old) == taints(new)
 }
 
 /// Adds the tolerations that keep daemon pods on unhealthy nodes: they may be what repairs the node, and they could run nowhere else.
@@ -170,6 +177,21 @@ mod tests {
             json!([]),
             Placement::Avoid,
         );
+    }
+
+    #[test]
+    fn only_labels_and_taints_change_a_nodes_placement() {
+        for (node, expected) in [
+            (json!({"status": {"phase": "Running"}}), true),
+            (json!({"metadata": {"labels": {"a": "b"}}}), false),
+            (
+                json!({"spec": {"taints": [{"key": "a", "effect": "NoSchedule"}]}}),
+                false,
+            ),
+        ] {
+            let node: Node = serde_json::from_value(node).expect("a node");
+            assert_eq!(places_alike(&Node::default(), &node), expected, "{node:?}");
+        }
     }
 
     #[test]
