@@ -85,10 +85,10 @@ fn is_evicted(pod: &Pod) -> bool {
 }
 
 /// Postpones a deadline that passed well before this leader started, and thus during an outage, so that the nodes get five minutes to come
-/// back.
-fn after_outage(at: Timestamp, started: Timestamp) -> Timestamp {
+/// back. A shorter toleration only starts again, as it does upstream.
+fn after_outage(at: Timestamp, started: Timestamp, toleration: SignedDuration) -> Timestamp {
     if at < started - HANDOVER {
-        started + SignedDuration::from_mins(5)
+        started + toleration.min(SignedDuration::from_mins(5))
     } else {
         at
     }
@@ -211,9 +211,10 @@ fn deadline(
         let since = added
             .map(|added| added.0.max(scheduled))
             .filter(|since| *since < started);
-        after(since.unwrap_or(now), SignedDuration::from_secs(seconds))
+        let toleration = SignedDuration::from_secs(seconds);
+        after_outage(after(since.unwrap_or(now), toleration), started, toleration)
     });
-    deadlines.min().map(|at| after_outage(at, started))
+    deadlines.min()
 }
 
 #[cfg(test)]
@@ -223,8 +224,10 @@ mod tests {
     #[test]
     fn eviction_deadlines_missed_during_an_outage_are_postponed_so_nodes_can_boot() {
         let at = |second| Timestamp::from_second(second).expect("a time");
-        let found = [0, 990, 1100].map(|due| after_outage(at(due), at(1000)));
-        assert_eq!(found, [1300, 990, 1100].map(at));
+        let found = [(0, 600), (0, 20), (990, 600), (1100, 600)]
+            .map(|(due, seconds)| (at(due), SignedDuration::from_secs(seconds)))
+            .map(|(due, toleration)| after_outage(due, at(1000), toleration));
+        assert_eq!(found, [1300, 1020, 990, 1100].map(at));
     }
 
     const NOW: i64 = 10_000;
