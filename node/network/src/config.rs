@@ -89,6 +89,8 @@ pub struct Config {
     pub backend: Backend,
     /// Whether to set up the bridge and the CNI configuration. An external container runtime and [`Backend::None`] have their own.
     pub pod_network: bool,
+    /// Whether the CNI plugin `bandwidth` is installed.
+    pub has_bandwidth_plugin: bool,
     /// Whether to run the service proxy.
     pub service_proxy: bool,
     /// Whether to enforce NetworkPolicies.

@@ -50,6 +50,8 @@ pub struct NetworkConfig {
     pub dns: bool,
     /// The directory of the runtime's CNI results: [`CNI_RESULTS`], except in tests.
     pub cni_results: PathBuf,
+    /// Whether the CNI plugin `bandwidth` is installed.
+    pub has_bandwidth_plugin: bool,
 }
 
 impl NetworkConfig {
@@ -62,6 +64,7 @@ impl NetworkConfig {
             cluster_dns: config.cluster_dns.clone(),
             dns: config.dns,
             cni_results: CNI_RESULTS.into(),
+            has_bandwidth_plugin: config.has_bandwidth_plugin,
         }
     }
 }

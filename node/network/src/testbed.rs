@@ -30,6 +30,7 @@ pub fn network(agent_dir: &Path, pod_cidrs: &[&str]) -> NetworkConfig {
         cluster_dns: by_family("10.43.0.10", "fd43::a").map(address).collect(),
         dns: true,
         cni_results: agent_dir.to_owned(),
+        has_bandwidth_plugin: false,
     }
 }
 

@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use node_core::events::Recorder;
 use node_network::{Config, HostPort, Network, NodeAgent};
 use node_pods::host_ports::HostPorts;
+use node_runtime::containerd::cni_bin_dir;
 use node_runtime::cri::Cri;
 use tokio::sync::watch;
 
@@ -40,6 +41,14 @@ impl NodeAgent for Callbacks {
 /// Starts the network's tasks among the agent's.
 pub(super) fn start(agent: &Agent, host_ports: watch::Receiver<Vec<HostPort>>) {
     let config = &agent.config;
+    let pod_network = config.container_runtime_endpoint.is_none()
+        && config.backend != node_network::Backend::None;
+    let has_bandwidth_plugin = cni_bin_dir().is_some_and(|dir| dir.join("bandwidth").exists());
+    if pod_network && !has_bandwidth_plugin {
+        tracing::warn!(
+            "pods' bandwidth annotations have no effect: install the CNI plugin `bandwidth` beside `bridge`, and restart the agent"
+        );
+    }
     let network = Network {
         config: Config {
             node_name: config.node_name.clone(),
@@ -58,8 +67,8 @@ pub(super) fn start(agent: &Agent, host_ports: watch::Receiver<Vec<HostPort>>) {
             load_balancer: config.load_balancer,
             proxy_metrics_address: config.proxy_metrics_address,
             cluster_domain: config.cluster_domain.clone(),
-            pod_network: config.container_runtime_endpoint.is_none()
-                && config.backend != node_network::Backend::None,
+            pod_network,
+            has_bandwidth_plugin,
             proxy_mode: config.proxy_mode,
             proxy_healthz_port: config.proxy_healthz_port,
         },

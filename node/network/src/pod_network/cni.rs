@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use serde_json::{Value, json};
 
 use super::plan::{Plan, nth_address};
-use super::{BRIDGE, cni_conf_dir};
+use super::{BRIDGE, NetworkConfig, cni_conf_dir};
 use crate::error::NetworkError;
 use crate::family::IpFamily;
 
@@ -62,21 +62,32 @@ pub(super) fn path(agent_dir: &Path) -> PathBuf {
     cni_conf_dir(agent_dir).join(FILE_NAME)
 }
 
-/// Writes the file if it is not as it should be. Plugins that others have chained to ours stay, as the installers of Istio and Linkerd
-/// expect.
-pub(super) fn write(plan: &Plan, agent_dir: &Path, mtu: u32) -> Result<(), NetworkError> {
+/// Returns the plugins that follow `bridge`, given the `old` configuration. Those that others have chained stay, as the installers of Istio
+/// and Linkerd expect. The plugin that applies pods' bandwidth annotations is chained only while it is installed, or no pod could start.
+fn chained(old: &Value, has_bandwidth_plugin: bool) -> Vec<Value> {
+    let bandwidth = json!({"type": "bandwidth", "capabilities": {"bandwidth": true}});
+    let found = old["plugins"].as_array().into_iter().flatten();
+    let mut plugins: Vec<Value> = found
+        .filter(|plugin| plugin["type"].as_str().is_some_and(|kind| kind != "bridge"))
+        .filter(|plugin| has_bandwidth_plugin || **plugin != bandwidth)
+        .cloned()
+        .collect();
+    if has_bandwidth_plugin && plugins.iter().all(|plugin| plugin["type"] != "bandwidth") {
+        plugins.insert(0, bandwidth);
+    }
+    plugins
+}
+
+/// Writes the file if it is not as it should be.
+pub(super) fn write(plan: &Plan, config: &NetworkConfig, mtu: u32) -> Result<(), NetworkError> {
+    let agent_dir = &config.agent_dir;
     let dir = cni_conf_dir(agent_dir);
     let path = path(agent_dir);
     let old = std::fs::read(&path).unwrap_or_default();
     let old: Value = serde_json::from_slice(&old).unwrap_or_default();
     let mut list = render(plan, agent_dir, mtu);
-    let found = old["plugins"].as_array().into_iter().flatten();
-    let chained =
-        found.filter(|plugin| plugin["type"].as_str().is_some_and(|kind| kind != "bridge"));
-    list["plugins"] = [&list["plugins"][0]]
-        .into_iter()
-        .chain(chained)
-        .cloned()
+    list["plugins"] = std::iter::once(list["plugins"][0].take())
+        .chain(chained(&old, config.has_bandwidth_plugin))
         .collect();
     if list == old {
         return Ok(());
@@ -125,6 +136,25 @@ pub(super) fn spare_address(agent_dir: &Path, index: usize, cidr: IpNet) -> Opti
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_bandwidth_plugin_is_chained_once_and_only_while_it_is_installed() {
+        let bridge = json!({"type": "bridge"});
+        let ours = json!({"type": "bandwidth", "capabilities": {"bandwidth": true}});
+        let theirs = json!({"type": "bandwidth", "egressRate": 1000, "egressBurst": 1000});
+        let mesh = json!({"type": "istio-cni"});
+        for (old, is_installed, expected) in [
+            (json!(null), true, json!([ours])),
+            (json!(null), false, json!([])),
+            (json!([bridge, mesh]), true, json!([ours, mesh])),
+            (json!([bridge, ours, mesh]), true, json!([ours, mesh])),
+            (json!([bridge, ours, mesh]), false, json!([mesh])),
+            (json!([bridge, theirs]), true, json!([theirs])),
+        ] {
+            let found = chained(&json!({"plugins": old}), is_installed);
+            assert_eq!(Value::from(found), expected, "{old} {is_installed}");
+        }
+    }
 
     #[test]
     fn the_spare_address_is_free_and_far_from_the_next_pod() {

@@ -120,7 +120,7 @@ impl<'a> Reconciler<'a> {
         rules.and(devices).and(sysctls)?;
         // Last: with this file containerd reports the network ready.
         if let Some(mtu) = self.mtu {
-            cni::write(&self.plan, &self.config.agent_dir, mtu)?;
+            cni::write(&self.plan, self.config, mtu)?;
         }
         firewall
     }
