@@ -151,7 +151,7 @@ const RESOURCES: &[Row] = &[
         "`LimitedSwap` lets containers of Burstable pods use swap in proportion to their memory requests; needs cgroup v2"),
     row(["memoryThrottlingFactor", "", "memory-throttling-factor"], Number, "FACTOR", at!(config.memory_throttling_factor, factor, optional),
         "Where between its memory request and its limit the kernel begins to throttle a container, e.g. 0.9; needs cgroup v2 and \
-         Kubernetes 1.37 [default: no throttling]"),
+         the feature gate MemoryQoS [default: no throttling]"),
     row(same("reservedSystemCPUs", "reserved-cpus"), Text, "CPUS", at!(config.reserved_system_cpus, cpus, joined),
         "CPUs for the system, e.g. 0-1; replaces the CPU of --system-reserved and --kube-reserved"),
 ];
