@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use api_machinery::{ObjectExt, Status};
 use async_trait::async_trait;
 use serde_json::json;
+use validation::is_extended_resource_name;
 
 use super::{containers, push, writes};
 use crate::interfaces::{Admission, Attributes};
@@ -32,10 +33,7 @@ impl Admission for ExtendedResourceToleration {
         let names: BTreeSet<String> = requests
             .flat_map(|requests| requests.keys().cloned())
             .collect();
-        for name in names
-            .iter()
-            .filter(|name| name.contains('/') && !name.contains("kubernetes.io/"))
-        {
+        for name in names.iter().filter(|name| is_extended_resource_name(name)) {
             let toleration = json!({"key": name, "operator": "Exists", "effect": "NoSchedule"});
             if !pod.list(&["spec", "tolerations"]).contains(&toleration) {
                 push(&mut pod["spec"]["tolerations"], toleration);

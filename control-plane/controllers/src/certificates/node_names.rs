@@ -10,7 +10,7 @@ use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::api::core::v1::Node;
 
-use crate::support::Meta;
+use crate::support::{Meta, is_ready_node};
 
 /// On Nodes and requests: the machine's Ed25519 public key, in hexadecimal digits.
 const KEY: &str = "xebec.io/node-key";
@@ -64,7 +64,7 @@ impl Reservations {
             // An agent that was rolled back to 0.2 renews without its key.
             _ if requester.renews => return Decision::Approve,
             (Some(_), None) => return Decision::Deny,
-            (None, _) if node.is_some_and(is_ready) => return Decision::Deny,
+            (None, _) if node.is_some_and(is_ready_node) => return Decision::Deny,
             (None, _) => {}
         }
         let key = requester.key.map(str::to_owned);
@@ -79,11 +79,6 @@ impl Reservations {
     pub(super) fn release(&mut self, name: &str) {
         self.0.remove(name);
     }
-}
-
-fn is_ready(node: &Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|s| &s.conditions).flatten();
-    conditions.any(|c| c.type_ == "Ready" && c.status == "True")
 }
 
 #[cfg(test)]

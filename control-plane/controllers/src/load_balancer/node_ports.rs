@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Pod, Service};
 use super::assign::{Port, Request, Supply};
 use super::inputs::port;
 use crate::context::Context;
-use crate::support::Meta;
+use crate::support::{Meta, is_terminal};
 
 /// The name of the index, in both the pod and the Service informer, of the ports that an object uses on nodes.
 const INDEX: &str = "ports of nodes";
@@ -114,14 +114,10 @@ fn external_ips(service: &Service) -> &[String] {
 
 /// Returns the host ports that a pod uses. The result is empty before the pod is scheduled and after it has finished.
 fn host_ports(pod: &Pod) -> Vec<String> {
-    let phase = pod
-        .status
-        .as_ref()
-        .and_then(|status| status.phase.as_deref());
     let spec = pod
         .spec
         .iter()
-        .filter(|spec| spec.node_name.is_some() && !matches!(phase, Some("Succeeded" | "Failed")));
+        .filter(|spec| spec.node_name.is_some() && !is_terminal(pod));
     let containers = spec.flat_map(|spec| {
         let init = spec.init_containers.iter().flatten();
         spec.containers

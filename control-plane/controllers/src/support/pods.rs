@@ -33,7 +33,7 @@ pub(crate) fn is_placed(pod: &Pod) -> bool {
 
 /// Returns whether the pod has succeeded or failed, so that its containers will not run again.
 pub(crate) fn is_terminal(pod: &Pod) -> bool {
-    matches!(phase(pod), "Succeeded" | "Failed")
+    corev1_helpers::is_pod_terminal(pod)
 }
 
 /// Returns whether the pod is neither finished nor being deleted.
