@@ -342,6 +342,10 @@ pub struct ServerArgs {
         help_heading = "Cluster"
     )]
     pub terminated_pod_gc_threshold: usize,
+    /// Longest lifetime of the certificates that are signed for CertificateSigningRequests, including those of agents. Use the same
+    /// value on all masters.
+    #[arg(long, value_name = "DURATION", default_value = "8760h", value_parser = certificate::signing_duration, help_heading = "Cluster")]
+    pub cluster_signing_duration: std::time::Duration,
     /// Scheduler configuration file (KubeSchedulerConfiguration, kubescheduler.config.k8s.io/v1): profiles, plugins and their
     /// arguments. Use the same file on all masters.
     #[arg(long, value_name = "FILE", value_parser = scheduler_configuration, help_heading = "Cluster")]

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use admission::DefaultTolerations;
 use api_server::{AuditConfig, SecurityOptions};
@@ -43,6 +44,8 @@ pub struct ControlPlaneConfig {
     pub write_kubeconfig: Option<pki::KubeconfigFile>,
     /// The number of terminated pods to keep. 0 keeps all.
     pub terminated_pod_gc_threshold: usize,
+    /// The longest lifetime of a certificate that is signed for a CertificateSigningRequest.
+    pub signing_duration: Duration,
     /// The controllers that run while this master leads.
     pub controllers: ControllerList,
     /// The scheduler's configuration.

@@ -452,6 +452,7 @@ pub(crate) fn options(
             chain_pem: pki.ca_cross_pem(),
         }),
         sign_account_token: Some(sign_account_token(pki.token_keys())),
+        signing_duration: config.signing_duration,
         node_lifecycle: config.node_lifecycle,
         terminated_pod_gc_threshold: config.terminated_pod_gc_threshold,
         ..Options::default()

@@ -12,7 +12,7 @@ use super::ClusterArgs;
 use super::state::parse_duration_with_days;
 
 /// The API issues no certificate for a shorter time.
-const MIN_LIFETIME: Duration = Duration::from_secs(600);
+pub(super) const MIN_LIFETIME: Duration = Duration::from_secs(600);
 const MAX_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
 #[derive(Args, Debug, Clone)]

@@ -1,8 +1,12 @@
-//! Flags of `xebec certificate`.
+//! Flags of `xebec certificate`, and the parser of `--cluster-signing-duration`.
+
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
 use super::ClusterArgs;
+use super::access::MIN_LIFETIME;
+use super::state::parse_duration;
 
 /// `xebec certificate`.
 #[derive(Args, Debug, Clone)]
@@ -45,4 +49,27 @@ pub struct StepArgs {
     /// Finish even if a master does not respond or has not applied the rotation. It applies it when it starts.
     #[arg(long, requires = "finish")]
     pub force: bool,
+}
+
+/// Parses the value of `--cluster-signing-duration`.
+pub(super) fn signing_duration(text: &str) -> Result<Duration, &'static str> {
+    parse_duration(text)
+        .filter(|duration| *duration >= MIN_LIFETIME)
+        .ok_or("expected a duration of at least 10m, such as 8760h")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_signing_duration_is_at_least_ten_minutes() {
+        let year = control_plane::DEFAULT_SIGNING_DURATION;
+        assert_eq!(signing_duration("8760h"), Ok(year));
+        assert_eq!(signing_duration("87600h0m0s"), Ok(year * 10));
+        assert_eq!(signing_duration("10m"), Ok(MIN_LIFETIME));
+        for invalid in ["9m59s", "0", "-1h", "1y", ""] {
+            assert!(signing_duration(invalid).is_err(), "{invalid}");
+        }
+    }
 }

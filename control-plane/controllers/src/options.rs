@@ -11,6 +11,9 @@ use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 
 use crate::names::ControllerList;
 
+/// The default of [`Options::signing_duration`], which is a year as in kube-controller-manager.
+pub const DEFAULT_SIGNING_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
+
 /// A block of addresses, e.g. `10.42.0.0/16`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AddressBlock {
@@ -202,7 +205,7 @@ impl Default for Options {
             root_ca_pem: String::new(),
             signing_authority: None,
             sign_account_token: None,
-            signing_duration: Duration::from_secs(365 * 24 * 3600),
+            signing_duration: DEFAULT_SIGNING_DURATION,
             node_lifecycle: NodeLifecycleOptions::default(),
             terminated_pod_gc_threshold: 12_500,
             autoscaling: AutoscalingOptions::default(),

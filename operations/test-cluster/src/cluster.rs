@@ -237,6 +237,7 @@ fn config(options: &Options, header: &Header, directory: &Path) -> Result<Contro
         security: options.security.clone(),
         write_kubeconfig: None,
         terminated_pod_gc_threshold: TERMINATED_PODS_LIMIT,
+        signing_duration: control_plane::DEFAULT_SIGNING_DURATION,
         controllers: options.controllers.clone(),
         scheduler: Default::default(),
         local_storage: options.local_storage,

@@ -70,6 +70,7 @@ const BORDER: &[(&str, Outcome)] = &[
     ("kube-apiserver-arg: [feature-gates=EventedPLEG=true]", Warns),
     ("kube-apiserver-arg: [feature-gates=HPAScaleToZero=true, emulated-version=kube=1.36]", Works),
     ("kube-scheduler-arg: [feature-gates=HPAScaleToZero=false]", Works),
+    ("kube-controller-manager-arg: [cluster-signing-duration=87600h]", Works),
     ("feature-gates: [EventedPLEG=true]", Refused),
     ("kubelet-arg: [feature-gates=WatchList=false]", Warns),
     ("kube-apiserver-arg: [feature-gates=WatchList=false]", Refused),

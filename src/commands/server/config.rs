@@ -92,6 +92,7 @@ pub(super) fn control_plane_config(
         security: security.options.clone(),
         write_kubeconfig: args.kubeconfig.file(),
         terminated_pod_gc_threshold: args.terminated_pod_gc_threshold,
+        signing_duration: args.cluster_signing_duration,
         controllers: if args.allocate_node_cidrs {
             args.controllers.clone()
         } else {
