@@ -25,6 +25,7 @@ pub struct Connection {
     /// The `Accept` header that requests on this connection send.
     pub accept: &'static str,
     accepts_gzip: bool,
+    user_agent: Option<&'static str>,
 }
 
 /// The `Accept` header that client-go sends for built-in kinds.
@@ -58,6 +59,7 @@ impl Connection {
             token: config.token.as_deref().map(Into::into),
             accept: "application/json",
             accepts_gzip: false,
+            user_agent: None,
         })
     }
 
@@ -77,6 +79,14 @@ impl Connection {
         }
     }
 
+    /// Returns a handle to the same connection whose requests name this program as their `User-Agent`.
+    pub(crate) fn named(&self, program: &'static str) -> Self {
+        Self {
+            user_agent: Some(program),
+            ..self.clone()
+        }
+    }
+
     /// Sends a request; the response's body is still to be read.
     pub async fn send(
         &self,
@@ -91,6 +101,9 @@ impl Connection {
             .header("accept", self.accept);
         if self.accepts_gzip {
             request = request.header("accept-encoding", "gzip");
+        }
+        if let Some(program) = self.user_agent {
+            request = request.header("user-agent", program);
         }
         if !body.is_empty() {
             request = request.header("content-type", kind);

@@ -27,6 +27,21 @@ pub fn written(pids: &[u32]) -> Result<u64> {
     sum(pids, "io", "write_bytes:")
 }
 
+/// How often the processes' current threads have gone to sleep, and so have been woken.
+pub fn wakeups(pids: &[u32]) -> Result<u64> {
+    let mut count = 0;
+    for pid in pids {
+        for thread in
+            std::fs::read_dir(format!("/proc/{pid}/task")).context("the server has ended")?
+        {
+            let file = format!("task/{}/status", thread?.file_name().display());
+            // The thread may have ended since.
+            count += sum(&[*pid], &file, "voluntary_ctxt_switches:").unwrap_or(0);
+        }
+    }
+    Ok(count)
+}
+
 fn sum(pids: &[u32], file: &str, key: &'static str) -> Result<u64> {
     let of = |pid| {
         let path = format!("/proc/{pid}/{file}");

@@ -1,7 +1,7 @@
 //! Benchmarks many CRDs as large as those that operators install: how soon each one is served, and what they all cost the server.
 
 pub mod folder;
-mod made;
+pub mod made;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -4,7 +4,6 @@
 mod client;
 mod kubelet;
 mod life;
-mod messages;
 mod objects;
 mod plot;
 mod report;
@@ -20,6 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use self::report::Run;
 use super::servers::Servers;
+pub use client::{Client, Verb};
+pub use kubelet::Kubelets;
 pub use plot::escape;
 
 /// Pods of each Deployment.
@@ -102,14 +103,14 @@ pub async fn run(args: FleetArgs) -> Result<()> {
             args.size.len() == 1,
             "--kubeconfig takes one --size: each needs a new cluster"
         );
-        let configs = args.servers.running()?;
+        let configs = args.servers.running().await?;
         let steps = life::run(&args, args.size[0], &configs, &args.servers.pid).await?;
         record(&configs[0].host, configs.len(), args.size[0], steps)?;
     }
     for &size in &args.size {
         for start in &args.servers.start {
             println!("{}: {} nodes, {} pods", start.name, size.nodes, size.pods);
-            let masters = args.servers.launch(start).await?;
+            let masters = args.servers.launch(start, &[]).await?;
             let steps = life::run(&args, size, &masters.configs, &masters.pids).await;
             masters.stop().await?;
             record(&start.name, args.servers.masters.into(), size, steps?)?;

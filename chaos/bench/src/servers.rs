@@ -1,13 +1,19 @@
-//! The flags that say which control planes `bench day` and `bench fleet` measure.
+//! The flags that say which control planes a load measures, and under which conditions.
 
+mod conditions;
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
+use testbed::{Preload, SLOW_FSYNC, built};
 
-use super::Kubeconfig;
 use super::masters::Masters;
 use super::store::Start;
+use super::{Connection, Kubeconfig, cpu};
 
 #[derive(Args)]
 pub struct Servers {
@@ -25,19 +31,98 @@ pub struct Servers {
     pub masters: u8,
     /// Where the started servers keep their data and logs: a real disk, with fsync as it is.
     #[arg(long, value_name = "DIR", default_value = "bench-api")]
-    data_dir: PathBuf,
+    pub data_dir: PathBuf,
+    /// Make each sync take this much longer. It needs a dynamically linked Xebec, and the package slow-fsync built beside this program.
+    #[arg(long, value_name = "MILLISECONDS", conflicts_with = "kubeconfig", value_parser = clap::value_parser!(u64).range(1..=1000))]
+    sync_ms: Option<u64>,
+    /// Before the load, record small changes until Xebec's journal drops its oldest one.
+    #[arg(long)]
+    full_journal: bool,
+    /// Before the load, write this much, so that the store reuses its log's files [default: 128 for `writes`, otherwise 0]
+    #[arg(long, value_name = "MB")]
+    pub warm_up_mb: Option<usize>,
 }
 
 impl Servers {
-    /// The masters that run already.
-    pub fn running(&self) -> Result<Vec<Kubeconfig>> {
-        self.kubeconfig
-            .iter()
-            .map(|file| Kubeconfig::read(file))
-            .collect()
+    /// Prepares the masters that run already, and returns them.
+    pub async fn running(&self) -> Result<Vec<Kubeconfig>> {
+        let configs = self.kubeconfig.iter().map(|file| Kubeconfig::read(file));
+        let configs = configs.collect::<Result<Vec<_>>>()?;
+        self.prepare(&configs[0], &self.pid).await?;
+        Ok(configs)
     }
 
-    pub async fn launch(&self, start: &Start) -> Result<Masters> {
-        Masters::start(start, self.masters, &self.data_dir).await
+    /// Starts and prepares masters. `wrapper` is a command that runs each of them, or empty.
+    pub async fn launch(&self, start: &Start, wrapper: &[String]) -> Result<Masters> {
+        fs::create_dir_all(&self.data_dir)?;
+        let mut command = Vec::new();
+        if self.sync_ms.is_some() {
+            let variables = self
+                .preload()?
+                .environment(Some(&built(SLOW_FSYNC)?), None)?;
+            command.push("env".to_owned());
+            command.extend(
+                variables
+                    .iter()
+                    .map(|(name, value)| format!("{name}={value}")),
+            );
+        }
+        command.extend_from_slice(wrapper);
+        let masters = Masters::start(
+            &self.wrapped(start, &command)?,
+            self.masters,
+            &self.data_dir,
+        )
+        .await?;
+        if let Err(error) = self.prepare(&masters.configs[0], &masters.pids).await {
+            masters.stop().await?;
+            return Err(error);
+        }
+        Ok(masters)
     }
+
+    fn preload(&self) -> Result<Preload> {
+        Ok(Preload::of(&self.data_dir.canonicalize()?))
+    }
+
+    /// Returns a program that runs `start`'s server through the command, and its other subcommands directly.
+    fn wrapped(&self, start: &Start, command: &[String]) -> Result<Start> {
+        let (name, mut program) = (start.name.clone(), start.program.clone());
+        if !command.is_empty() {
+            let xebec = quoted(&program.display().to_string());
+            let command: Vec<_> = command.iter().map(|word| quoted(word)).collect();
+            let command = command.join(" ");
+            program = self.data_dir.join(format!("{name}.sh"));
+            let script = format!(
+                "#!/bin/sh\n[ \"$1\" = server ] || exec {xebec} \"$@\"\nexec {command} {xebec} \"$@\"\n"
+            );
+            fs::write(&program, script)?;
+            fs::set_permissions(&program, Permissions::from_mode(0o755))?;
+        }
+        Ok(Start { name, program })
+    }
+
+    async fn prepare(&self, master: &Kubeconfig, pids: &[u32]) -> Result<()> {
+        let connection = Connection::open(master).await?;
+        let warm_up_mb = self.warm_up_mb.unwrap_or(0);
+        if self.full_journal {
+            conditions::fill_journal(&connection).await?;
+        }
+        if warm_up_mb > 0 {
+            conditions::warm_up(&connection, warm_up_mb).await?;
+        }
+        if self.full_journal || warm_up_mb > 0 {
+            cpu::at_rest(pids).await?;
+        }
+        if let Some(delay) = self.sync_ms.map(Duration::from_millis) {
+            self.preload()?.set_fsync_delay(delay)?;
+            conditions::verify_slow_disk(&connection, delay).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the text as one word for the shell.
+fn quoted(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r"'\''"))
 }

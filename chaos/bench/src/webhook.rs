@@ -1,29 +1,14 @@
-//! Measures the overhead of one validating webhook: one client creates objects without and with the webhook. The webhook is an HTTPS server
-//! in this process, on loopback, that allows everything.
-
-use std::net::Ipv4Addr;
-use std::sync::Arc;
+//! Measures the overhead of one validating webhook: one client creates objects without and with the webhook.
 
 use anyhow::Result;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full};
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Method, Request, Response};
-use hyper_util::rt::TokioIo;
-use rcgen::{CertificateParams, KeyPair};
-use rustls::pki_types::PrivateKeyDer;
-use serde::Deserialize;
+use hyper::Method;
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
-use tokio_rustls::TlsAcceptor;
 
 use super::api::{MAPS, NAMESPACE, Setting};
 use super::connection::Connection;
 use super::measure::{Row, run_all, timed};
+use super::webhook_server::WebhookServer;
 
 const CONFIGURATIONS: &str =
     "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
@@ -35,13 +20,10 @@ const MATCHED: &str = "asked";
 
 /// Runs the benchmark, and returns the results without and with the policies.
 pub async fn run(setting: &Setting) -> Result<[Row; 2]> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-    let port = listener.local_addr()?.port();
-    let (tls, ca_bundle) = certificate()?;
-    let server = tokio::spawn(serve(listener, tls));
+    let server = WebhookServer::start().await?;
     let connection = &setting.connections[0];
     remove(connection).await;
-    let configuration = configuration(port, &ca_bundle).to_string();
+    let configuration = configuration(&server).to_string();
     connection
         .post(CONFIGURATIONS, configuration.into())
         .await?;
@@ -50,7 +32,6 @@ pub async fn run(setting: &Setting) -> Result<[Row; 2]> {
         creates(setting, "the same, webhook", "x", MATCHED).await?,
     ];
     remove(connection).await;
-    server.abort();
     Ok(rows)
 }
 
@@ -98,67 +79,17 @@ pub(super) async fn creates(
     })
 }
 
-fn configuration(port: u16, ca_bundle: &str) -> Value {
+fn configuration(server: &WebhookServer) -> Value {
     json!({
         "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration",
         "metadata": {"name": NAME},
         "webhooks": [{
             "name": "bench.example.com",
-            "clientConfig": {"url": format!("https://127.0.0.1:{port}/"), "caBundle": ca_bundle},
+            "clientConfig": server.client_config(""),
             "rules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}],
             "objectSelector": {"matchLabels": {LABEL: MATCHED}},
             "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": NAMESPACE}},
             "sideEffects": "None", "admissionReviewVersions": ["v1"],
         }],
     })
-}
-
-/// Generates a self-signed certificate for loopback, and returns a TLS acceptor that serves it and the matching `caBundle`.
-fn certificate() -> Result<(TlsAcceptor, String)> {
-    let key = KeyPair::generate()?;
-    let certificate = CertificateParams::new(vec!["127.0.0.1".to_owned()])?.self_signed(&key)?;
-    let private = PrivateKeyDer::try_from(key.serialize_der()).map_err(anyhow::Error::msg)?;
-    let config = rustls::ServerConfig::builder()
-        .with_no_client_auth()
-        .with_single_cert(vec![certificate.der().clone()], private)?;
-    let ca_bundle = STANDARD.encode(certificate.pem());
-    Ok((TlsAcceptor::from(Arc::new(config)), ca_bundle))
-}
-
-async fn serve(listener: TcpListener, tls: TlsAcceptor) {
-    while let Ok((stream, _)) = listener.accept().await {
-        let tls = tls.clone();
-        tokio::spawn(async move {
-            let _ = stream.set_nodelay(true);
-            if let Ok(stream) = tls.accept(stream).await {
-                let connection =
-                    http1::Builder::new().serve_connection(TokioIo::new(stream), service_fn(allow));
-                // Its end shows in the writes.
-                let _ = connection.await;
-            }
-        });
-    }
-}
-
-#[derive(Deserialize)]
-struct Review {
-    request: Counters,
-}
-
-#[derive(Deserialize)]
-struct Counters {
-    uid: String,
-}
-
-async fn allow(request: Request<Incoming>) -> Result<Response<Full<Bytes>>> {
-    let body = request.into_body().collect().await?.to_bytes();
-    let review: Review = serde_json::from_slice(&body)?;
-    let reply = json!({
-        "kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1",
-        "response": {"uid": review.request.uid, "allowed": true},
-    });
-    let reply = Full::new(Bytes::from(reply.to_string()));
-    Ok(Response::builder()
-        .header("content-type", "application/json")
-        .body(reply)?)
 }

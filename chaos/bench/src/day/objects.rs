@@ -1,16 +1,11 @@
 //! The objects that the `day` benchmark writes.
 
-use std::path::Path;
-
-use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use testbed::Random;
-
-use crate::definitions::folder;
 
 pub const NAMESPACE: &str = "day";
 /// The size of a Helm release before Helm's own base64 encoding.
@@ -21,28 +16,6 @@ const RELEASE_BYTES: usize = 150_000;
 pub struct Manifest {
     pub path: String,
     pub body: Bytes,
-}
-
-/// Reads the CRDs in a folder, except those that need a conversion webhook.
-pub fn crds(from: &Path) -> Result<Vec<Manifest>> {
-    let mut crds = folder::originals(from)?;
-    crds.retain(|crd| crd["spec"]["conversion"]["strategy"] != "Webhook");
-    let needed = "certificates.cert-manager.io";
-    ensure!(
-        crds.iter().any(|crd| crd["metadata"]["name"] == needed),
-        "{} lacks the CRD {needed}",
-        from.display()
-    );
-    let manifest = |crd: &Value| {
-        let name = crd["metadata"]["name"]
-            .as_str()
-            .context("a CRD has no name")?;
-        Ok(Manifest {
-            path: format!("/apis/apiextensions.k8s.io/v1/customresourcedefinitions/{name}"),
-            body: crd.to_string().into(),
-        })
-    };
-    crds.iter().map(manifest).collect()
 }
 
 fn manifest(api_version: &str, kind: &str, name: &str, spec: &Value) -> Manifest {

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use futures::{StreamExt, TryStreamExt, stream};
 use hyper::Method;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep};
 
 use super::objects::{self, Manifest, NAMESPACE};
-use super::report::Step;
+use crate::Connection;
 use crate::connection::PROTOBUF;
-use crate::measure::timed;
-use crate::{Connection, Kubeconfig, cpu};
+use crate::discovery::watchable;
+use crate::load::Session;
 
 const CLIENTS: usize = 4;
 const DEPLOYMENTS: usize = 300;
@@ -21,26 +21,16 @@ const DEPLOYMENTS: usize = 300;
 const SETTLE: Duration = Duration::from_secs(5);
 
 struct Day<'a> {
-    /// The client connections, spread over the masters.
-    connections: Vec<Connection>,
-    pids: &'a [u32],
+    session: &'a Session,
 }
 
-pub async fn run(
-    crds: &[Manifest],
-    secrets: usize,
-    masters: &[Kubeconfig],
-    pids: &[u32],
-) -> Result<Vec<Step>> {
-    let mut connections = Vec::new();
-    for master in masters.iter().cycle().take(CLIENTS.max(masters.len())) {
-        connections.push(Connection::open(master).await?);
-    }
+pub async fn run(session: &Session, crds: &[Manifest], secrets: usize) -> Result<()> {
     let namespace = json!({"metadata": {"name": NAMESPACE}}).to_string();
-    connections[0]
+    session
+        .connection(0)
         .post("/api/v1/namespaces", namespace.into())
         .await?;
-    let day = Day { connections, pids };
+    let day = Day { session };
 
     let apply_crds = || day.each(crds.len(), async |to, n| apply(&to, crds[n].clone()).await);
     let deploy = |times: usize| {
@@ -54,50 +44,40 @@ pub async fn run(
     };
     let openapi = day.each(1, async |to, _| to.length("/openapi/v2").await.map(drop));
     let mut watches = JoinSet::new();
-    let steps = vec![
-        day.step("CRDs", settled(apply_crds())).await?,
-        day.step("OpenAPI v2", openapi).await?,
-        day.step("CRDs again, unchanged", apply_crds()).await?,
-        day.step("Secrets of 200 KB", day.each(secrets, create_release))
-            .await?,
-        day.step("5 lists of them", day.each(5, list_releases))
-            .await?,
-        day.step("300 Deployments", settled(deploy(1))).await?,
-        day.step("10 times again, unchanged", deploy(10)).await?,
-        day.step("2,000 custom resources", day.each(2000, issue_certificate))
-            .await?,
-        day.step(
+    session.step("CRDs", settled(apply_crds())).await?;
+    session.step("OpenAPI v2", openapi).await?;
+    session.step("CRDs again, unchanged", apply_crds()).await?;
+    session
+        .step("Secrets of 200 KB", day.each(secrets, create_release))
+        .await?;
+    session
+        .step("5 lists of them", day.each(5, list_releases))
+        .await?;
+    session.step("300 Deployments", settled(deploy(1))).await?;
+    session
+        .step("10 times again, unchanged", deploy(10))
+        .await?;
+    session
+        .step("2,000 custom resources", day.each(2000, issue_certificate))
+        .await?;
+    session
+        .step(
             "a watch of every kind",
             settled(day.watch_all(&mut watches)),
         )
-        .await?,
-        day.step("a minute of 20 Leases", day.renew_leases())
-            .await?,
-    ];
+        .await?;
+    session
+        .step("a minute of 20 Leases", day.renew_leases())
+        .await?;
     if let Some(ended) = watches.try_join_next() {
         bail!("the watch {} ended early", ended??);
     }
-    Ok(steps)
+    Ok(())
 }
 
 impl Day<'_> {
-    async fn step(
-        &self,
-        name: &'static str,
-        work: impl Future<Output = Result<()>>,
-    ) -> Result<Step> {
-        let ((), elapsed, used) = timed(self.pids, work).await.context(name)?;
-        println!("  {name}: {elapsed:.1?}");
-        Ok(Step {
-            name,
-            cpu_seconds: used.unwrap_or_default().cpu.as_secs_f64(),
-            written_mb: used.unwrap_or_default().written as f64 / 1e6,
-            anonymous_mb: cpu::anonymous(self.pids)? as f64 / 1e6,
-        })
-    }
-
     fn connection(&self, number: usize) -> Connection {
-        self.connections[number % self.connections.len()].accepting_gzip()
+        self.session.connection(number).accepting_gzip()
     }
 
     async fn each(
@@ -111,7 +91,7 @@ impl Day<'_> {
 
     /// Watches every resource, as the cluster cache of a GitOps controller does. Each watch task returns its path when it ends.
     async fn watch_all(&self, watches: &mut JoinSet<Result<String>>) -> Result<()> {
-        for (number, path) in watchable(&self.connections[0])
+        for (number, path) in watchable(self.session.connection(0))
             .await?
             .into_iter()
             .enumerate()
@@ -174,34 +154,4 @@ async fn issue_certificate(to: Connection, number: usize) -> Result<()> {
     to.call(Method::PATCH, &path, media_type, ready.into())
         .await
         .map(drop)
-}
-
-/// The path of every resource that can be watched, in its preferred version.
-async fn watchable(connection: &Connection) -> Result<Vec<String>> {
-    let list = async |path: &str, field: &str| {
-        let mut document: Value = serde_json::from_slice(&connection.get(path).await?)?;
-        anyhow::Ok(serde_json::from_value::<Vec<Value>>(
-            document[field].take(),
-        )?)
-    };
-    let mut roots = vec!["/api/v1".to_owned()];
-    for group in list("/apis", "groups").await? {
-        let version = group["preferredVersion"]["groupVersion"].as_str();
-        roots.push(format!(
-            "/apis/{}",
-            version.context("a group has no version")?
-        ));
-    }
-    let mut paths = Vec::new();
-    for root in roots {
-        for resource in list(&root, "resources").await? {
-            let mut verbs = resource["verbs"].as_array().into_iter().flatten();
-            if let Some(name) = resource["name"].as_str()
-                && verbs.any(|verb| verb == "watch")
-            {
-                paths.push(format!("{root}/{name}"));
-            }
-        }
-    }
-    Ok(paths)
 }

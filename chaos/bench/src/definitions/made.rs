@@ -72,7 +72,7 @@ pub fn crd(number: usize) -> Value {
 }
 
 /// Generates the schema of an object whose fields take about `size` bytes.
-fn object(random: &mut Random, depth: usize, size: usize) -> Value {
+pub fn object(random: &mut Random, depth: usize, size: usize) -> Value {
     let mut properties = Map::new();
     let mut written = 0;
     while written < size {

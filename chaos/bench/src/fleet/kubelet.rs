@@ -13,9 +13,9 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::client::{Client, Verb};
-use super::messages::{ObjectMeta, Pod, PodList, WatchEvent, decode};
-use super::objects::{self, NAMESPACE};
+use super::objects;
 use crate::connection::PROTOBUF;
+use crate::messages::{ObjectMeta, Pod, PodList, WatchEvent, decode};
 use crate::watch_events::WatchEvents;
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
@@ -29,7 +29,7 @@ pub struct Kubelets {
     /// The number of pods that have ever started.
     pub started: AtomicU32,
     /// The first error of any task.
-    pub failure: Mutex<Option<anyhow::Error>>,
+    failure: Mutex<Option<anyhow::Error>>,
     pub stop: CancellationToken,
 }
 
@@ -58,6 +58,11 @@ impl Kubelets {
                 all.failure.lock().get_or_insert(error);
             }
         });
+    }
+
+    /// Returns the first error of any task.
+    pub fn check(&self) -> Result<()> {
+        self.failure.lock().take().map_or(Ok(()), Err)
     }
 
     /// Registers a node, and keeps it alive.
@@ -156,7 +161,10 @@ impl Kubelet {
             }
             State::Stopped => (Verb::Delete, "?gracePeriodSeconds=0", String::new()),
         };
-        let path = format!("{NAMESPACE}/pods/{}{suffix}", pod.name);
+        let path = format!(
+            "/api/v1/namespaces/{}/pods/{}{suffix}",
+            pod.namespace, pod.name
+        );
         self.pods.insert(pod.name, wanted);
         let (all, number) = (self.all.clone(), self.number);
         self.all

@@ -107,7 +107,7 @@ impl Life<'_> {
         let running = self.kubelets.running.load(Ordering::Relaxed);
         let ((), elapsed, used) =
             work.with_context(|| format!("the step {name} did not end; {running} pods run"))??;
-        self.check_kubelets()?;
+        self.kubelets.check()?;
         let latency = self.latency.lock();
         let step = Step {
             name: name.into(),
@@ -123,15 +123,11 @@ impl Life<'_> {
         Ok(step)
     }
 
-    fn check_kubelets(&self) -> Result<()> {
-        self.kubelets.failure.lock().take().map_or(Ok(()), Err)
-    }
-
     /// Polls until `done` returns true. The slower a poll is, the longer the pause after it, so that the server spends its time on the
     /// fleet.
     async fn wait(&self, done: impl AsyncFn() -> Result<bool>) -> Result<()> {
         loop {
-            self.check_kubelets()?;
+            self.kubelets.check()?;
             let start = Instant::now();
             if done().await? {
                 return Ok(());

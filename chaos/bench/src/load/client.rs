@@ -1,0 +1,156 @@
+//! Requests as client-go sends them: with a program's name, which becomes the field manager, and repeated after a 429.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use bytes::Bytes;
+use hdrhistogram::Histogram;
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use hyper::{Method, Response, StatusCode};
+use parking_lot::Mutex;
+use prost::Message;
+use serde_json::Value;
+
+use crate::Connection;
+use crate::messages::{self, Object};
+
+const ATTEMPTS: usize = 120;
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// One of the programs that a load simulates.
+pub struct Program<'a> {
+    pub(super) connection: Connection,
+    /// The latency of all programs' requests, in microseconds.
+    pub(super) latency: &'a Mutex<Histogram<u64>>,
+}
+
+impl Program<'_> {
+    pub async fn get(&self, path: &str) -> Result<Value> {
+        let response = self.call(Method::GET, path, "", Bytes::new()).await?;
+        Ok(serde_json::from_slice(&response)?)
+    }
+
+    pub async fn create(&self, path: &str, object: &Value) -> Result<()> {
+        self.write(Method::POST, path, "application/json", object)
+            .await
+    }
+
+    pub async fn update(&self, path: &str, object: &Value) -> Result<()> {
+        self.write(Method::PUT, path, "application/json", object)
+            .await
+    }
+
+    pub async fn merge_patch(&self, path: &str, patch: &Value) -> Result<()> {
+        self.write(Method::PATCH, path, "application/merge-patch+json", patch)
+            .await
+    }
+
+    pub async fn strategic_patch(&self, path: &str, patch: &Value) -> Result<()> {
+        self.write(
+            Method::PATCH,
+            path,
+            "application/strategic-merge-patch+json",
+            patch,
+        )
+        .await
+    }
+
+    pub async fn apply(&self, path: &str, object: &Value) -> Result<()> {
+        let path = format!("{path}?fieldManager=gitops&force=true");
+        self.write(Method::PATCH, &path, "application/apply-patch+yaml", object)
+            .await
+    }
+
+    pub async fn delete(&self, path: &str) -> Result<()> {
+        self.call(Method::DELETE, path, "", Bytes::new())
+            .await
+            .map(drop)
+    }
+
+    /// Sends an object of a built-in kind as protobuf, and returns the response.
+    pub async fn protobuf(
+        &self,
+        method: Method,
+        path: &str,
+        (api_version, kind): (&str, &str),
+        object: &impl Message,
+    ) -> Result<Object> {
+        let body = messages::encode(api_version, kind, object);
+        let media_type = "application/vnd.kubernetes.protobuf";
+        messages::decode(&self.call(method, path, media_type, body.into()).await?)
+    }
+
+    async fn write(
+        &self,
+        method: Method,
+        path: &str,
+        media_type: &str,
+        body: &Value,
+    ) -> Result<()> {
+        self.call(method, path, media_type, body.to_string().into())
+            .await
+            .map(drop)
+    }
+
+    async fn call(
+        &self,
+        method: Method,
+        path: &str,
+        media_type: &str,
+        body: Bytes,
+    ) -> Result<Bytes> {
+        let start = Instant::now();
+        let response = send(&self.connection, method, path, media_type, body).await?;
+        warn_of_unknown_field(path, &response);
+        let body = response.into_body().collect().await?.to_bytes();
+        self.latency
+            .lock()
+            .record(start.elapsed().as_micros() as u64)?;
+        Ok(body)
+    }
+}
+
+/// Returns a successful response, whose body is still to be read.
+pub async fn send(
+    to: &Connection,
+    method: Method,
+    path: &str,
+    media_type: &str,
+    body: Bytes,
+) -> Result<Response<Incoming>> {
+    for _ in 0..ATTEMPTS {
+        let response = to
+            .send(method.clone(), path, media_type, body.clone())
+            .await?;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response);
+        }
+        let text = response.into_body().collect().await?.to_bytes();
+        if status != StatusCode::TOO_MANY_REQUESTS {
+            bail!(
+                "{method} {path}: {status}: {}",
+                String::from_utf8_lossy(&text)
+            );
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    bail!("{method} {path} was rejected {ATTEMPTS} times")
+}
+
+/// With other versions of the CRDs, the server may drop fields, and the load then writes less than it should.
+fn warn_of_unknown_field(path: &str, response: &Response<Incoming>) {
+    static HAS_WARNED: AtomicBool = AtomicBool::new(false);
+    let warnings = response.headers().get_all("warning");
+    let unknown = warnings
+        .iter()
+        .filter_map(|text| text.to_str().ok())
+        .find(|text| text.contains("unknown field"));
+    if let Some(warning) = unknown
+        && !HAS_WARNED.swap(true, Ordering::Relaxed)
+    {
+        eprintln!("warning: {path}: {warning}");
+    }
+}

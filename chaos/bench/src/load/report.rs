@@ -1,0 +1,241 @@
+//! The results of a load's steps: their table, and the regressions from one server to another.
+
+use clap::ValueEnum;
+use comfy_table::Table;
+use comfy_table::presets::ASCII_MARKDOWN;
+
+use crate::store::report::{median, row};
+
+/// What a step's result may be used for.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub enum Role {
+    #[default]
+    Plain,
+    /// How much controllers do in this step depends on timing, so it is compared only as part of the total.
+    Varying,
+    /// No client does anything. It is compared only as part of the total.
+    Idle,
+    /// The step has `count` writes of a kind of which a day has `daily`.
+    Writes { count: usize, daily: usize },
+}
+
+/// The resource usage of one step, summed over all processes of the control plane.
+#[derive(Clone, Debug, Default)]
+pub struct Step {
+    pub name: String,
+    pub role: Role,
+    pub seconds: f64,
+    pub cpu_seconds: f64,
+    pub written_mb: f64,
+    /// Anonymous memory at the end of the step, in MB.
+    pub anonymous_mb: f64,
+    pub million_instructions: f64,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+pub enum Cost {
+    Cpu,
+    Written,
+    Memory,
+    #[value(skip)]
+    Instructions,
+}
+
+#[derive(Clone, Copy)]
+pub struct Tolerance {
+    pub percent: u16,
+    pub noise_mb: f64,
+}
+
+impl Cost {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Cpu => "CPU s",
+            Self::Written => "written MB",
+            Self::Memory => "anonymous MB",
+            Self::Instructions => "million instructions",
+        }
+    }
+
+    fn of(self, step: &Step) -> f64 {
+        match self {
+            Self::Cpu => step.cpu_seconds,
+            Self::Written => step.written_mb,
+            Self::Memory => step.anonymous_mb,
+            Self::Instructions => step.million_instructions,
+        }
+    }
+
+    /// The largest increase that never counts as a regression. Clock ticks are coarse, and periodic work falls into any step.
+    fn noise(self, tolerance: Tolerance) -> f64 {
+        match self {
+            Self::Cpu => 0.2,
+            Self::Written => tolerance.noise_mb,
+            Self::Memory => 16.0,
+            Self::Instructions => 10.0,
+        }
+    }
+}
+
+/// The results of all rounds for one server.
+pub struct Run {
+    pub server: String,
+    rounds: Vec<Vec<Step>>,
+}
+
+impl Run {
+    pub fn new(server: &str) -> Self {
+        Self {
+            server: server.into(),
+            rounds: Vec::new(),
+        }
+    }
+
+    pub fn add(&mut self, mut steps: Vec<Step>) {
+        let sum = |of: fn(&Step) -> f64| steps.iter().map(of).sum();
+        let total = Step {
+            name: "all steps".into(),
+            role: Role::Plain,
+            seconds: sum(|step| step.seconds),
+            cpu_seconds: sum(|step| step.cpu_seconds),
+            written_mb: sum(|step| step.written_mb),
+            anonymous_mb: steps.last().map_or(0.0, |step| step.anonymous_mb),
+            million_instructions: sum(|step| step.million_instructions),
+        };
+        steps.push(total);
+        self.rounds.push(steps);
+    }
+
+    /// Returns each step with the median of each of its results.
+    pub fn medians(&self) -> Vec<Step> {
+        let medians = self.rounds[0].iter().enumerate().map(|(at, first)| {
+            let middle =
+                |of: fn(&Step) -> f64| median(self.rounds.iter().map(|round| of(&round[at])));
+            Step {
+                seconds: middle(|step| step.seconds),
+                cpu_seconds: middle(|step| step.cpu_seconds),
+                written_mb: middle(|step| step.written_mb),
+                anonymous_mb: middle(|step| step.anonymous_mb),
+                million_instructions: middle(|step| step.million_instructions),
+                ..first.clone()
+            }
+        });
+        medians.collect()
+    }
+}
+
+pub fn print(runs: &[Run], costs: &[Cost]) {
+    let mut table = Table::new();
+    table.load_preset(ASCII_MARKDOWN);
+    let names = costs.iter().map(|cost| cost.name());
+    table.set_header(
+        ["", "server", "s"]
+            .into_iter()
+            .chain(names)
+            .collect::<Vec<_>>(),
+    );
+    let medians: Vec<_> = runs.iter().map(Run::medians).collect();
+    for at in 0..medians[0].len() {
+        for (run, steps) in runs.iter().zip(&medians) {
+            let step = &steps[at];
+            let costs = costs.iter().map(|cost| format!("{:.2}", cost.of(step)));
+            let first = [run.server.clone(), format!("{:.1}", step.seconds)];
+            table.add_row(row(&step.name, first.into_iter().chain(costs)));
+        }
+    }
+    println!("{table}");
+}
+
+/// Returns a line for each cost of a later server that exceeds the first server's by more than the tolerance.
+pub fn regressions(runs: &[Run], costs: &[Cost], tolerance: Tolerance) -> Vec<String> {
+    let (first, mut lines) = (runs[0].medians(), Vec::new());
+    for run in &runs[1..] {
+        for (old, step) in first.iter().zip(run.medians()) {
+            if matches!(step.role, Role::Varying | Role::Idle) {
+                continue;
+            }
+            for cost in costs {
+                let (before, now) = (cost.of(old), cost.of(&step));
+                let allowed = before * f64::from(tolerance.percent) / 100.0;
+                if now - before > allowed.max(cost.noise(tolerance)) {
+                    let (server, name, cost) = (&run.server, &step.name, cost.name());
+                    lines.push(format!(
+                        "{server}, {name}: {now:.1} {cost}, up from {before:.1}"
+                    ));
+                }
+            }
+        }
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn run(role: Role, rounds: [f64; 3]) -> Run {
+        let mut run = Run::new("new");
+        for cost in rounds {
+            run.add(vec![Step {
+                name: "lists".into(),
+                role,
+                cpu_seconds: cost,
+                written_mb: cost,
+                million_instructions: cost,
+                ..Step::default()
+            }]);
+        }
+        run
+    }
+
+    fn compare(role: Role, cost: Cost, before: f64, now: [f64; 3]) -> Vec<String> {
+        let tolerance = Tolerance {
+            percent: 20,
+            noise_mb: 4.0,
+        };
+        regressions(
+            &[run(role, [before; 3]), run(role, now)],
+            &[cost],
+            tolerance,
+        )
+    }
+
+    #[test]
+    fn only_a_median_beyond_tolerance_and_noise_is_a_regression() {
+        for (cost, before, now, expected) in [
+            (Cost::Cpu, 10.0, [11.0, 30.0, 11.0], None),
+            (Cost::Cpu, 0.1, [0.2; 3], None),
+            (
+                Cost::Cpu,
+                10.0,
+                [13.0, 9.0, 13.0],
+                Some("new, lists: 13.0 CPU s, up from 10.0"),
+            ),
+            (Cost::Written, 10.0, [13.0; 3], None),
+            (
+                Cost::Written,
+                10.0,
+                [15.0; 3],
+                Some("new, lists: 15.0 written MB, up from 10.0"),
+            ),
+            (Cost::Instructions, 100.0, [119.0; 3], None),
+            (
+                Cost::Instructions,
+                100.0,
+                [121.0; 3],
+                Some("new, lists: 121.0 million instructions, up from 100.0"),
+            ),
+        ] {
+            let found = compare(Role::Plain, cost, before, now);
+            assert_eq!(found.first().map(String::as_str), expected);
+        }
+    }
+
+    #[test]
+    fn a_step_that_varies_counts_only_in_the_total() {
+        assert_eq!(
+            compare(Role::Varying, Cost::Cpu, 10.0, [13.0; 3]),
+            ["new, all steps: 13.0 CPU s, up from 10.0"]
+        );
+    }
+}
