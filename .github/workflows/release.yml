@@ -71,6 +71,34 @@ jobs:
           path: dist
       - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_PACKAGES=$PWD/dist" make test-long PARTS=platforms
 
+  # Compares the binary that is published with the one that the last release published.
+  costs:
+    needs: package
+    strategy:
+      fail-fast: false
+      matrix:
+        cost: [written, instructions]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/prepare
+      - uses: actions/download-artifact@v4
+        with:
+          name: x86_64
+          path: dist
+      - name: Unpack both binaries
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          last=$(sed -n 's/^## \(.*\) (commit .*)$/\1/p' CHANGELOG.md | sed -n 1p)
+          gh release download "v$last" --pattern "xebec-$last-x86_64.tar.gz" --dir dist
+          mkdir released new
+          tar --extract --strip-components 1 --directory released --file "dist/xebec-$last-x86_64.tar.gz"
+          tar --extract --strip-components 1 --directory new --file "dist/xebec-${GITHUB_REF_NAME#v}-x86_64.tar.gz"
+      - run: sudo apt-get update && sudo apt-get install --yes valgrind
+      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" COSTS=${{ matrix.cost }} make check-costs RELEASED=released/bin/xebec NEW=new/bin/xebec
+
   reference:
     runs-on: ubuntu-24.04
     timeout-minutes: 240
@@ -87,7 +115,7 @@ jobs:
       - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" XEBEC_REQUIRE_TEST_DATA=1 "REFERENCE_PROGRAMS=$HOME/reference-programs" make test-long PARTS=reference
 
   publish:
-    needs: [gate, advisories, test-packages, reference]
+    needs: [gate, advisories, test-packages, costs, reference]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
