@@ -15,7 +15,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::Outcome;
-use crate::support::is_namespace_terminating;
+use crate::support::{Meta, is_namespace_terminating};
 
 pub(crate) use tokens::start as start_tokens;
 pub(crate) use unused_tokens::start as start_unused_tokens;
@@ -28,6 +28,19 @@ const TOKEN_TYPE: &str = "kubernetes.io/service-account-token";
 
 fn is_account_token(secret: &Secret) -> bool {
     secret.type_.as_deref() == Some(TOKEN_TYPE)
+}
+
+/// Returns whether the token was created for this account, and not for another one or for an earlier account of the same name.
+fn is_token_of(secret: &Secret, account: &ServiceAccount) -> bool {
+    let uid = secret.annotation(ACCOUNT_UID).unwrap_or_default();
+    secret.annotation(ACCOUNT_NAME) == Some(account.name())
+        && (uid.is_empty() || uid == account.uid())
+}
+
+/// Returns whether the account's `secrets` name the Secret.
+fn lists_secret(account: &ServiceAccount, secret: &Secret) -> bool {
+    let mut listed = account.secrets.iter().flatten();
+    listed.any(|entry| entry.name.as_deref() == Some(secret.name()))
 }
 
 /// Starts the controller that creates default service accounts. Its queue holds the keys of namespaces.
@@ -90,4 +103,26 @@ pub(crate) fn is_active_namespace(namespace: Option<&Namespace>) -> bool {
         let phase = namespace.status.as_ref().and_then(|s| s.phase.as_deref());
         namespace.metadata.deletion_timestamp.is_none() && phase != Some("Terminating")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_an_active_namespace_gets_a_default_account() {
+        let deleted = Some("2026-01-01T00:00:00Z");
+        for (phase, deleted, expect) in [
+            ("Active", None, true),
+            ("Terminating", None, false),
+            ("Terminating", deleted, false),
+        ] {
+            let namespace =
+                json!({"metadata": {"deletionTimestamp": deleted}, "status": {"phase": phase}});
+            let namespace: Namespace = serde_json::from_value(namespace).expect("a namespace");
+            assert_eq!(is_active_namespace(Some(&namespace)), expect, "{phase}");
+        }
+        assert!(!is_active_namespace(None));
+    }
 }

@@ -1,25 +1,28 @@
 //! Manages the legacy tokens of service accounts: fills Secrets of type `kubernetes.io/service-account-token`, and deletes them when their
 //! account is gone. Its queue holds the keys of Secrets.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use api_client::{Change, DeleteOptions, Informer, ObjectKey, is_conflict, is_not_found};
 use async_trait::async_trait;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
+use parking_lot::Mutex;
 
-use super::{ACCOUNT_NAME, ACCOUNT_UID, TOKEN_TYPE, is_account_token};
+use super::{ACCOUNT_NAME, ACCOUNT_UID, TOKEN_TYPE, is_account_token, is_token_of, lists_secret};
 use crate::context::{Context, Controller, Queue};
 use crate::error::{Error, Outcome};
 use crate::support::Meta;
 
 /// Index: namespace and account of every token Secret.
 const BY_ACCOUNT: &str = "by service account";
-/// Index: namespace and name of every Secret that an account lists.
-const BY_SECRET: &str = "by secret";
 const CA: &str = "ca.crt";
 const NAMESPACE: &str = "namespace";
 const TOKEN: &str = "token";
+
+/// The deleted token Secrets that their accounts may still list.
+type DeletedSecrets = Mutex<HashMap<ObjectKey, Arc<Secret>>>;
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let secrets = context.informers.secrets(TOKEN_TYPE);
@@ -31,17 +34,17 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         let key = account.map(|account| format!("{}/{account}", secret.namespace()));
         key.into_iter().collect()
     });
-    accounts.add_index(BY_SECRET, |account| {
-        let named = account.secrets.iter().flatten();
-        named
-            .filter_map(|s| Some(format!("{}/{}", account.namespace(), s.name.as_ref()?)))
-            .collect()
-    });
-    let keys = queue.clone();
+    let deleted = Arc::<DeletedSecrets>::default();
+    let (keys, last_seen) = (queue.clone(), deleted.clone());
     secrets.on_change(move |change| {
-        if is_account_token(change.object()) {
-            keys.add(ObjectKey::of(change.object().as_ref()));
+        if !is_account_token(change.object()) {
+            return;
         }
+        let key = ObjectKey::of(change.object().as_ref());
+        if let Change::Deleted(secret) = change {
+            last_seen.lock().insert(key.clone(), secret.clone());
+        }
+        keys.add(key);
     });
     let (keys, tokens) = (queue.clone(), secrets.clone());
     accounts.on_change(move |change| {
@@ -59,6 +62,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         context: context.clone(),
         secrets,
         accounts,
+        deleted,
     })
 }
 
@@ -66,33 +70,40 @@ struct Tokens {
     context: Context,
     secrets: Informer<Secret>,
     accounts: Informer<ServiceAccount>,
+    deleted: Arc<DeletedSecrets>,
 }
 
 #[async_trait]
 impl Controller for Tokens {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
-        let Some(secret) = self.secrets.get(key) else {
-            return self.forget(key).await;
+        let unlisted = self.unlist_deleted(key).await;
+        let synced = match self.secrets.get(key) {
+            Some(secret) => self.sync_secret(&secret).await,
+            None => Ok(()),
         };
-        let Some(name) = secret.annotation(ACCOUNT_NAME).filter(|n| !n.is_empty()) else {
-            return Ok(());
-        };
-        if !is_account_token(&secret) || secret.is_deleting() {
-            return Ok(());
-        }
-        match self.account(&secret, name).await? {
-            Some(account) => self.fill(&secret, &account).await,
-            None => self.delete(&secret).await,
-        }
+        unlisted.and(synced)
     }
 }
 
 impl Tokens {
+    /// Fills a token Secret, or deletes it if its account does not exist.
+    async fn sync_secret(&self, secret: &Secret) -> Outcome {
+        let Some(name) = secret.annotation(ACCOUNT_NAME).filter(|n| !n.is_empty()) else {
+            return Ok(());
+        };
+        if !is_account_token(secret) || secret.is_deleting() {
+            return Ok(());
+        }
+        match self.account(secret, name).await? {
+            Some(account) => self.fill(secret, &account).await,
+            None => self.delete(secret).await,
+        }
+    }
+
     /// Returns the token's service account, if that is still the account for which the token was created. An account that the informer does
     /// not show may be new.
     async fn account(&self, secret: &Secret, name: &str) -> Outcome<Option<Arc<ServiceAccount>>> {
-        let uid = secret.annotation(ACCOUNT_UID).filter(|uid| !uid.is_empty());
-        let is_same = |account: &Arc<ServiceAccount>| uid.is_none_or(|uid| uid == account.uid());
+        let is_same = |account: &Arc<ServiceAccount>| is_token_of(secret, account);
         let known = self
             .accounts
             .get(&ObjectKey::new(secret.namespace(), name))
@@ -149,20 +160,50 @@ impl Tokens {
         }
     }
 
-    /// Removes a deleted Secret from the service accounts that list it.
-    async fn forget(&self, key: &ObjectKey) -> Outcome {
-        for account in self.accounts.by_index(BY_SECRET, &key.to_string()) {
-            let mut changed = (*account).clone();
-            if let Some(secrets) = &mut changed.secrets {
-                secrets.retain(|s| s.name.as_deref() != Some(&key.name));
-            }
-            match self.context.client.update(&changed).await {
-                Err(status) if !is_not_found(&status) => return Err(status.into()),
-                _ => {}
-            }
+    /// Removes the deleted Secret with this key from its account, even if a new Secret has taken its name. The cleaner of unused tokens
+    /// would take a listed Secret for a generated one.
+    async fn unlist_deleted(&self, key: &ObjectKey) -> Outcome {
+        let Some(secret) = self.deleted.lock().remove(key) else {
+            return Ok(());
+        };
+        let outcome = self.unlist(&secret).await;
+        if outcome.is_err() {
+            self.deleted.lock().entry(key.clone()).or_insert(secret);
         }
-        Ok(())
+        outcome
     }
+
+    async fn unlist(&self, secret: &Secret) -> Outcome {
+        let name = secret.annotation(ACCOUNT_NAME).unwrap_or_default();
+        let key = ObjectKey::new(secret.namespace(), name);
+        if self.accounts.get(&key).is_none() {
+            return Ok(());
+        }
+        // The informer may not show yet that the account lists the Secret.
+        let client = &self.context.client;
+        let account = match client.get::<ServiceAccount>(key.namespace(), name).await {
+            Err(status) if is_not_found(&status) => return Ok(()),
+            result => result?,
+        };
+        let Some(changed) = without_token(&account, secret) else {
+            return Ok(());
+        };
+        match client.update(&changed).await {
+            Err(status) if !is_not_found(&status) => Err(status.into()),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns the account without its reference to a token Secret, or `None` if it has no such reference or the token is another account's.
+fn without_token(account: &ServiceAccount, secret: &Secret) -> Option<ServiceAccount> {
+    if !is_token_of(secret, account) || !lists_secret(account, secret) {
+        return None;
+    }
+    let mut changed = account.clone();
+    let listed = changed.secrets.get_or_insert_default();
+    listed.retain(|entry| entry.name.as_deref() != Some(secret.name()));
+    Some(changed)
 }
 
 /// Returns the Secret with the cluster's CA and its namespace filled in, or `None` if it already has both and a token.
@@ -190,6 +231,7 @@ fn with_surroundings(secret: &Secret, root_ca: &str) -> Option<Secret> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn a_filled_token_secret_is_left_alone_until_the_ca_changes() {
@@ -205,5 +247,51 @@ mod tests {
         assert_eq!(with_surroundings(&filled, "CA"), None);
         let renewed = with_surroundings(&filled, "NEW").and_then(|s| s.data);
         assert_eq!(renewed.expect("another CA")[CA].0, b"NEW");
+    }
+
+    #[test]
+    fn a_token_secret_keeps_its_own_namespace_and_gets_what_it_lacks() {
+        // Each row has the CA, the namespace and the token of a Secret, and the namespace that is written.
+        for (held, expect) in [
+            (["CA", "ns", "t"], None),
+            (["CA", "custom", "t"], None),
+            (["CA", "ns", ""], Some("ns")),
+            (["CA", "", "t"], Some("ns")),
+            (["", "custom", "t"], Some("custom")),
+            (["OLD", "ns", "t"], Some("ns")),
+        ] {
+            let mut secret = Secret::default();
+            secret.metadata.namespace = Some("ns".into());
+            for (key, value) in [CA, NAMESPACE, TOKEN].into_iter().zip(held) {
+                let data = secret.data.get_or_insert_default();
+                data.insert(key.into(), ByteString(value.as_bytes().to_vec()));
+            }
+            let data = with_surroundings(&secret, "CA").and_then(|filled| filled.data);
+            let found = data
+                .as_ref()
+                .map(|data| [data[CA].0.as_slice(), data[NAMESPACE].0.as_slice()]);
+            let expect = expect.map(|namespace| ["CA".as_bytes(), namespace.as_bytes()]);
+            assert_eq!(found, expect, "{held:?}");
+        }
+    }
+
+    #[test]
+    fn a_deleted_token_is_removed_only_from_its_own_account() {
+        let account = json!({"metadata": {"name": "ci", "uid": "u"}, "secrets": [{"name": "token"}, {"name": "other"}]});
+        let account: ServiceAccount = serde_json::from_value(account).expect("an account");
+        for (name, owner, uid, is_removed) in [
+            ("token", "ci", "u", true),
+            ("token", "ci", "", true),
+            ("token", "ci", "earlier", false),
+            ("token", "deploy", "", false),
+            ("unlisted", "ci", "u", false),
+        ] {
+            let annotations = json!({ACCOUNT_NAME: owner, ACCOUNT_UID: uid});
+            let secret = json!({"metadata": {"name": name, "annotations": annotations}});
+            let secret: Secret = serde_json::from_value(secret).expect("a secret");
+            let found = without_token(&account, &secret).map(|changed| json!(changed.secrets));
+            let expect = is_removed.then(|| json!([{"name": "other"}]));
+            assert_eq!(found, expect, "{name} {owner} {uid}");
+        }
     }
 }

@@ -12,7 +12,7 @@ use k8s_openapi::jiff::tz::TimeZone;
 use k8s_openapi::jiff::{SignedDuration, Timestamp, ToSpan};
 use serde_json::{Value, json};
 
-use super::{ACCOUNT_NAME, ACCOUNT_UID, TOKEN_TYPE, is_account_token};
+use super::{ACCOUNT_NAME, TOKEN_TYPE, is_account_token, is_token_of, lists_secret};
 use crate::context::{Context, Controller, Queue};
 use crate::error::Outcome;
 use crate::support::Meta;
@@ -88,10 +88,7 @@ impl UnusedTokens {
         let account = self.accounts.get(&ObjectKey::new(secret.namespace(), name));
         is_account_token(secret)
             && account.is_some_and(|account| {
-                let uid = secret.annotation(ACCOUNT_UID).unwrap_or_default();
-                let mut listed = account.secrets.iter().flatten();
-                (uid.is_empty() || uid == account.uid())
-                    && listed.any(|s| s.name.as_deref() == Some(secret.name()))
+                is_token_of(secret, &account) && lists_secret(&account, secret)
             })
     }
 
@@ -188,6 +185,11 @@ mod tests {
         check(old, json!({LAST_USED: "yesterday"}), Verdict::Keep);
         check(old, json!({LAST_USED: "2024-05-30"}), Verdict::Mark);
         check(old, json!({INVALID_SINCE: "2026-05-30"}), Verdict::Keep);
+        check(old, json!({LAST_USED: "2025-06-01"}), Verdict::Keep);
+        check(old, json!({INVALID_SINCE: "2025-06-01"}), Verdict::Keep);
+        let marked = |used: &str| json!({LAST_USED: used, INVALID_SINCE: "2025-05-30"});
+        check(old, marked("2024-05-30"), Verdict::Delete);
+        check(old, marked("2026-05-30"), Verdict::Keep);
         check(old, json!({INVALID_SINCE: "soon"}), Verdict::Mark);
         check(old, json!({INVALID_SINCE: "2025-05-30"}), Verdict::Delete);
     }
