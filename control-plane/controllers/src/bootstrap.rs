@@ -6,6 +6,7 @@
 mod cleaner;
 mod signer;
 
+use api_machinery::parse_time;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::jiff::Timestamp;
 
@@ -39,9 +40,12 @@ enum Expiry {
 }
 
 fn expiry(secret: &Secret) -> Expiry {
-    match data(secret, "expiration") {
-        "" => Expiry::Never,
-        text => text.parse().map_or(Expiry::Unreadable, Expiry::At),
+    let value = secret.data.as_ref().and_then(|data| data.get("expiration"));
+    match value.filter(|value| !value.0.is_empty()) {
+        None => Expiry::Never,
+        Some(value) => {
+            parse_time(&String::from_utf8_lossy(&value.0)).map_or(Expiry::Unreadable, Expiry::At)
+        }
     }
 }
 
@@ -74,6 +78,15 @@ mod tests {
         check("1970-01-01T00:16:41Z", false);
         check("1970-01-01T00:16:40Z", true);
         check("1970-01-01T01:16:41+01:00", false);
+        check("1970-01-01T00:16:40.5Z", false);
         check("tomorrow", true);
+        check("2030-01-01 00:00:00Z", true);
+        check("2030-01-01T00:00Z", true);
+        let binary = [("expiration".to_owned(), ByteString(vec![0xff]))];
+        let secret = Secret {
+            data: Some(binary.into()),
+            ..Secret::default()
+        };
+        assert!(has_expired(&secret, now));
     }
 }
