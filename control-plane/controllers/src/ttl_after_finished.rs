@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use api_client::{DeleteOptions, Informer, ObjectKey, Propagation, is_not_found};
 use async_trait::async_trait;
+use component_metrics::Component::ControllerManager;
+use component_metrics::{HistogramVec, exponential_buckets};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
@@ -13,7 +15,16 @@ use crate::context::{Context, Controller, Queue, after, enqueue_on_change, until
 use crate::error::Outcome;
 use crate::support::Meta;
 
+static DELETION_DELAY: HistogramVec<0> = ControllerManager.histogram(
+    "ttl_after_finished_controller_job_deletion_duration_seconds",
+    "Time from when a finished Job expired until it was deleted",
+    [],
+    &exponential_buckets::<14>(0.1, 2.0),
+);
+
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
+    // The metric is exported as zero from the start.
+    DELETION_DELAY.with([]);
     let jobs = context.informer::<Job>();
     enqueue_on_change(&jobs, queue);
     Arc::new(TtlAfterFinished {
@@ -56,8 +67,13 @@ impl Controller for TtlAfterFinished {
             .delete::<Job>(key.namespace(), &key.name, &options)
             .await
         {
-            Err(status) if !is_not_found(&status) => Err(status.into()),
-            _ => Ok(()),
+            Ok(()) => {
+                let delay = self.context.now().duration_since(expiry);
+                DELETION_DELAY.with([]).observe(delay.as_secs_f64());
+                Ok(())
+            }
+            Err(status) if is_not_found(&status) => Ok(()),
+            Err(status) => Err(status.into()),
         }
     }
 }
@@ -97,5 +113,23 @@ mod tests {
         check(Some(0), "Failed", Some("2026-01-01T00:00:00Z"));
         check(Some(60), "Suspended", None);
         check(None, "Complete", None);
+    }
+
+    #[test]
+    fn a_job_that_is_being_deleted_or_has_no_finish_time_does_not_expire() {
+        let time = Some("2026-01-01T00:00:00Z");
+        for (deleted, status, finished, expires) in [
+            (None, "True", time, true),
+            (time, "True", time, false),
+            (None, "False", time, false),
+            (None, "True", None, false),
+        ] {
+            let condition =
+                json!({"type": "Complete", "status": status, "lastTransitionTime": finished});
+            let job = json!({"metadata": {"deletionTimestamp": deleted},
+                "spec": {"template": {}, "ttlSecondsAfterFinished": 10}, "status": {"conditions": [condition]}});
+            let job: Job = serde_json::from_value(job).expect("a job");
+            assert_eq!(expiry(&job).is_some(), expires, "{deleted:?} {condition}");
+        }
     }
 }
