@@ -6,13 +6,15 @@
 
 use std::sync::Arc;
 
+use api_client::storage;
 use api_client::{Change, EventRecorder, EventType, Informer, ObjectKey};
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use super::{LOCAL_DRIVER, expansion};
 use crate::context::{Context, Controller, Queue};
-use crate::error::Outcome;
+use crate::error::{Error, Outcome};
+use crate::support::Meta;
 
 /// The source component of the expander's events.
 const SOURCE: &str = "volume_expand";
@@ -52,14 +54,56 @@ impl Controller for Expander {
         else {
             return Ok(());
         };
-        let name = api_client::storage::volume_name(&claim).unwrap_or_default();
+        let name = storage::volume_name(&claim).unwrap_or_default();
         let volume = self.volumes.get(&ObjectKey::new("", name));
-        let driver = volume.as_ref().and_then(|v| v.spec.as_ref()?.csi.as_ref());
-        if driver.is_none_or(|source| source.driver != LOCAL_DRIVER) {
+        if needs_external_resizer(&claim, volume.as_deref())? {
             let message = "waiting for an external controller to expand this PVC";
             self.recorder
                 .record(&claim, EventType::Normal, "ExternalExpanding", message);
         }
         Ok(())
+    }
+}
+
+/// Returns whether a resizer outside Xebec must expand the claim's volume. Fails if the volume is missing or is not bound to the claim.
+fn needs_external_resizer(
+    claim: &PersistentVolumeClaim,
+    volume: Option<&PersistentVolume>,
+) -> Outcome<bool> {
+    let is_bound = |volume: &&PersistentVolume| {
+        storage::claim_ref(volume).is_some_and(|holder| holder.uid == claim.metadata.uid)
+    };
+    let Some(volume) = volume.filter(is_bound) else {
+        let message = format!("no volume is bound to the claim {}", claim.name());
+        return Err(Error::NotReady(message));
+    };
+    let source = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref());
+    Ok(source.is_none_or(|source| source.driver != LOCAL_DRIVER))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_claim_waits_for_a_resizer_only_if_its_own_volume_has_an_external_driver() {
+        let mut claim = PersistentVolumeClaim::default();
+        claim.metadata.uid = Some("u".into());
+        for (driver, holder, expect) in [
+            (Some("example.com"), Some("u"), Some(true)),
+            (None, Some("u"), Some(true)),
+            (Some(LOCAL_DRIVER), Some("u"), Some(false)),
+            (Some("example.com"), Some("other"), None),
+            (Some("example.com"), None, None),
+        ] {
+            let source = driver.map(|name| json!({"driver": name, "volumeHandle": "h"}));
+            let reference = holder.map(|uid| json!({"uid": uid}));
+            let volume = json!({"spec": {"csi": source, "claimRef": reference}});
+            let volume: PersistentVolume = serde_json::from_value(volume).expect("a volume");
+            let found = needs_external_resizer(&claim, Some(&volume)).ok();
+            assert_eq!(found, expect, "{driver:?} {holder:?}");
+        }
+        assert!(needs_external_resizer(&claim, None).is_err());
     }
 }
