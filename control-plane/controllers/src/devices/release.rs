@@ -70,12 +70,9 @@ impl Controller for Release {
         }
         let client = &self.context.client;
         let is_unused = remaining.is_empty();
-        let has_lost_some = remaining.len() < consumers(&claim).len();
-        // Without the finalizer the allocation is not the scheduler's. With it and without a consumer, it waits for a pod.
-        let ends =
-            is_unused && claim.has_finalizer(FINALIZER) && (has_lost_some || claim.is_deleting());
+        let ends = ends_allocation(&claim, remaining.len());
         let mut claim = ResourceClaim::clone(&claim);
-        if has_lost_some || ends && allocation(&claim).is_some() {
+        if remaining.len() < consumers(&claim).len() || ends && allocation(&claim).is_some() {
             let status = claim.status.get_or_insert_default();
             status.reserved_for = Some(remaining);
             if ends {
@@ -140,5 +137,62 @@ impl Release {
                 .get(&ObjectKey::new(claim.namespace(), &owner.name));
             pod.is_some_and(|pod| pod.uid() == owner.uid && is_done(&pod))
         })
+    }
+}
+
+/// Returns whether the claim loses its allocation and its finalizer when `remaining` of its consumers still need it. An allocation without
+/// the finalizer is not the scheduler's. An allocation that has no consumer yet waits for a pod, unless the claim is deleted.
+fn ends_allocation(claim: &ResourceClaim, remaining: usize) -> bool {
+    let had_consumers = !consumers(claim).is_empty();
+    remaining == 0 && claim.has_finalizer(FINALIZER) && (had_consumers || claim.is_deleting())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn the_schedulers_allocation_ends_with_its_last_consumer_or_with_the_claim() {
+        let deleted = Some("2026-01-01T00:00:00Z");
+        for (finalizer, deleted, before, remaining, expect) in [
+            (FINALIZER, None, 1, 1, false),
+            (FINALIZER, None, 2, 1, false),
+            (FINALIZER, None, 1, 0, true),
+            (FINALIZER, None, 0, 0, false),
+            (FINALIZER, deleted, 1, 1, false),
+            (FINALIZER, deleted, 1, 0, true),
+            (FINALIZER, deleted, 0, 0, true),
+            ("other", None, 1, 0, false),
+            ("other", deleted, 0, 0, false),
+        ] {
+            let reserved = vec![json!({"resource": "pods", "name": "p", "uid": "u"}); before];
+            let claim = json!({"metadata": {"finalizers": [finalizer], "deletionTimestamp": deleted},
+                "spec": {}, "status": {"reservedFor": reserved}});
+            let parsed: ResourceClaim = serde_json::from_value(claim.clone()).expect("a claim");
+            assert_eq!(
+                ends_allocation(&parsed, remaining),
+                expect,
+                "{claim} {remaining}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_deleted_pod_needs_its_claims_while_it_may_run_on_a_node() {
+        let deleted = Some("2026-01-01T00:00:00Z");
+        for (phase, node, deleted, expect) in [
+            ("Pending", "", None, false),
+            ("Pending", "", deleted, true),
+            ("Pending", "n", deleted, false),
+            ("Running", "n", deleted, false),
+            ("Succeeded", "n", None, true),
+            ("Failed", "n", None, true),
+        ] {
+            let pod = json!({"metadata": {"deletionTimestamp": deleted},
+                "spec": {"containers": [], "nodeName": node}, "status": {"phase": phase}});
+            let pod: Pod = serde_json::from_value(pod).expect("a pod");
+            assert_eq!(is_done(&pod), expect, "{phase} {node} {deleted:?}");
+        }
     }
 }
