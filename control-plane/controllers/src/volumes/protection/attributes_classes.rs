@@ -87,3 +87,36 @@ impl Controller for AttributesClasses {
         settle(&self.context.client, class.as_ref(), FINALIZER).await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    #[test]
+    fn a_claim_uses_its_requested_its_current_and_its_target_class() {
+        let check = |claim: Value, expect: &[&str]| {
+            let claim: PersistentVolumeClaim = serde_json::from_value(claim).expect("a claim");
+            assert_eq!(of_claim(&claim), expect);
+        };
+        let spec = |name: &str| json!({"volumeAttributesClassName": name});
+        check(json!({"spec": spec("")}), &[]);
+        check(json!({"spec": spec("a")}), &["a"]);
+        let mut status = json!({"currentVolumeAttributesClassName": "b"});
+        check(json!({"spec": spec("a"), "status": status}), &["a", "b"]);
+        status["modifyVolumeStatus"] =
+            json!({"status": "InProgress", "targetVolumeAttributesClassName": "c"});
+        check(
+            json!({"spec": spec("a"), "status": status}),
+            &["a", "b", "c"],
+        );
+    }
+
+    #[test]
+    fn a_volume_uses_the_class_in_its_spec() {
+        let volume = json!({"spec": {"volumeAttributesClassName": "a"}});
+        let volume: PersistentVolume = serde_json::from_value(volume).expect("a volume");
+        assert_eq!(of_volume(&volume), ["a"]);
+        assert!(of_volume(&PersistentVolume::default()).is_empty());
+    }
+}
