@@ -60,4 +60,19 @@ mod tests {
         check("Released", true);
         check("Available", true);
     }
+
+    #[test]
+    fn the_finalizer_is_added_only_to_a_volume_that_is_not_deleted() {
+        let deleted = Some("2026-01-01T00:00:00Z");
+        for (deleted, finalizer, expect) in [
+            (None, "other", true),
+            (None, FINALIZER, false),
+            (deleted, "other", false),
+        ] {
+            let metadata = json!({"deletionTimestamp": deleted, "finalizers": [finalizer]});
+            let volume = json!({"metadata": metadata, "status": {"phase": "Bound"}});
+            let volume: PersistentVolume = serde_json::from_value(volume).expect("a volume");
+            assert_eq!(is_due(&volume), expect, "{metadata}");
+        }
+    }
 }
