@@ -23,11 +23,13 @@ use crate::error::Outcome;
 use crate::resources::kinds;
 use check::{CheckedType, warnings};
 
-/// The maximum number of types against which one policy is checked. More would add little.
+/// The number of types in one rule at which the search for further types of a policy ends.
 const TYPES_LIMIT: usize = 10;
 
 /// The group, version and kind of a type.
 type TypeName = (String, String, String);
+/// The plurals and kinds that the API serves, by group and version.
+type ServedKinds = HashMap<(String, String), Vec<(String, String)>>;
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let policies = context.informer::<ValidatingAdmissionPolicy>();
@@ -88,12 +90,12 @@ impl PolicyTypes {
             known: HashMap::new(),
         };
         let params = match &spec.param_kind {
-            Some(kind) => documents.schema(&named(kind)).await?,
+            Some(kind) => documents.schema(&named(kind)).await,
             None => None,
         };
         let mut types = Vec::new();
-        for name in self.types(rules.unwrap_or_default()).await? {
-            if let Some(schema) = documents.schema(&name).await? {
+        for name in self.types(rules.unwrap_or_default()).await {
+            if let Some(schema) = documents.schema(&name).await {
                 types.push(CheckedType { name, schema });
             }
         }
@@ -103,32 +105,60 @@ impl PolicyTypes {
         work.await.map_err(Status::internal_error)
     }
 
-    /// The types that rules name.
-    async fn types(&self, rules: &[NamedRuleWithOperations]) -> Result<BTreeSet<TypeName>, Status> {
-        let mut found = BTreeSet::new();
-        for (group, version, plurals) in rules.iter().flat_map(plain).collect::<Vec<_>>() {
-            for (plural, kind) in kinds(&self.client, &group, &version).await? {
-                if plurals.contains(&plural) {
-                    found.insert((group.clone(), version.clone(), kind));
-                }
-                if found.len() == TYPES_LIMIT {
-                    return Ok(found);
-                }
+    /// Returns the types that the rules name. The types of an unavailable API are left out, so that the policy still gets its status.
+    async fn types(&self, rules: &[NamedRuleWithOperations]) -> BTreeSet<TypeName> {
+        let versions: BTreeSet<(String, String)> = rules
+            .iter()
+            .flat_map(plain)
+            .map(|(group, version, _)| (group, version))
+            .collect();
+        let mut served = ServedKinds::new();
+        for (group, version) in versions {
+            let found = kinds(&self.client, &group, &version).await;
+            if let Err(error) = &found {
+                tracing::warn!(%group, %version, %error, "failed to discover a policy's types");
             }
+            served.insert((group, version), found.unwrap_or_default());
         }
-        Ok(found)
+        types_to_check(rules, &served)
     }
 }
 
-/// Expands a rule into its groups and versions, each with the resources that it names there. Wildcards name nothing.
+/// Returns the served types that the rules name. The search ends when a single rule has named [`TYPES_LIMIT`] types.
+fn types_to_check(rules: &[NamedRuleWithOperations], served: &ServedKinds) -> BTreeSet<TypeName> {
+    let mut found = BTreeSet::new();
+    for rule in rules {
+        let mut of_rule: Vec<TypeName> = Vec::new();
+        for (group, version, plurals) in plain(rule) {
+            let Some(known) = served.get(&(group.clone(), version.clone())) else {
+                continue;
+            };
+            for plural in &plurals {
+                if let Some((_, kind)) = known.iter().find(|(name, _)| name == plural) {
+                    of_rule.push((group.clone(), version.clone(), kind.clone()));
+                }
+            }
+        }
+        let is_last = of_rule.len() >= TYPES_LIMIT;
+        found.extend(of_rule.into_iter().take(TYPES_LIMIT));
+        if is_last {
+            break;
+        }
+    }
+    found
+}
+
+/// Expands a rule into its groups and versions, each with the resources that it names there, all sorted. Wildcards name nothing.
 fn plain(rule: &NamedRuleWithOperations) -> Vec<(String, String, Vec<String>)> {
     let texts = |texts: &Option<Vec<String>>| {
-        let texts = texts.clone().unwrap_or_default();
+        let mut texts = texts.clone().unwrap_or_default();
+        texts.sort();
         let has_wildcard = texts.iter().any(|text| text.contains('*'));
         if has_wildcard { Vec::new() } else { texts }
     };
     let mut plurals = rule.resources.clone().unwrap_or_default();
     plurals.retain(|plural| !plural.contains(['*', '/']));
+    plurals.sort();
     let mut found = Vec::new();
     for group in texts(&rule.api_groups) {
         for version in texts(&rule.api_versions) {
@@ -152,8 +182,8 @@ struct Documents<'c> {
 }
 
 impl Documents<'_> {
-    /// Returns the schema of a type, or `None` if the type is not served.
-    async fn schema(&mut self, name: &TypeName) -> Result<Option<structural::Schema>, Status> {
+    /// Returns the schema of a type, or `None` if the type is not served or its API is unavailable.
+    async fn schema(&mut self, name: &TypeName) -> Option<structural::Schema> {
         let (group, version, _) = name;
         let path = match group.as_str() {
             "" => format!("/openapi/v3/api/{version}"),
@@ -172,10 +202,56 @@ impl Documents<'_> {
                     )
                     .map_or(Value::Null, |parsed| parsed.value),
                 Err(status) if status.is_not_found() => Value::Null,
-                Err(status) => return Err(status),
+                Err(error) => {
+                    tracing::warn!(path, %error, "failed to fetch OpenAPI document");
+                    Value::Null
+                }
             };
             self.known.insert(path.clone(), document);
         }
-        Ok(schema::of_kind(&self.known[&path], name))
+        schema::of_kind(&self.known[&path], name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the kinds that the rules name, if `g/v1` serves the resources `a` to `l` with the kinds `A` to `L`.
+    fn checked_kinds(rules: Vec<Value>) -> String {
+        let known = ('a'..='l').map(|c| (c.to_string(), c.to_ascii_uppercase().to_string()));
+        let mut served = ServedKinds::new();
+        served.insert(("g".to_owned(), "v1".to_owned()), known.collect());
+        let rules: Vec<NamedRuleWithOperations> =
+            serde_json::from_value(Value::Array(rules)).expect("rules");
+        let types = types_to_check(&rules, &served);
+        types.into_iter().map(|(_, _, kind)| kind).collect()
+    }
+
+    #[test]
+    fn wildcards_subresources_and_unknown_types_are_not_checked() {
+        for (groups, versions, resources, expect) in [
+            ("g", "v1", "b a", "AB"),
+            ("g *", "v1", "a", ""),
+            ("g", "v1 *", "a", ""),
+            ("g", "v1", "* a/status b", "B"),
+            ("g", "v1", "a unknown", "A"),
+            ("unavailable g", "v1 v2", "a", "A"),
+        ] {
+            let [groups, versions, resources] =
+                [groups, versions, resources].map(|names| names.split(' ').collect::<Vec<_>>());
+            let rule =
+                json!({"apiGroups": groups, "apiVersions": versions, "resources": resources});
+            assert_eq!(checked_kinds(vec![rule.clone()]), expect, "{rule}");
+        }
+    }
+
+    #[test]
+    fn the_limit_on_types_applies_to_a_single_rule() {
+        let rule = |resources: Vec<char>| json!({"apiGroups": ["g"], "apiVersions": ["v1"], "resources": resources});
+        let separate = ('a'..='l').map(|resource| rule(vec![resource]));
+        assert_eq!(checked_kinds(separate.collect()), "ABCDEFGHIJKL");
+        let large = rule(('a'..='k').rev().collect());
+        assert_eq!(checked_kinds(vec![large, rule(vec!['l'])]), "ABCDEFGHIJ");
     }
 }
