@@ -21,7 +21,6 @@ use std::sync::Arc;
 use api_client::storage::{self, BY_CLAIM};
 use api_client::{EventRecorder, EventType, Informer, ObjectKey};
 use async_trait::async_trait;
-use futures::try_join;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use parking_lot::Mutex;
@@ -30,9 +29,10 @@ use self::claim::{View, VolumeEvent};
 use self::locks::VolumeLocks;
 use self::volume::{AVAILABLE, BOUND, FAILED, RELEASED, Reclaim};
 use super::latest::AssumeCache;
+use super::uses_volumes;
 use crate::context::{Context, Controller, Queue};
 use crate::error::{Error, Outcome};
-use crate::support::{Meta, is_terminal, node_name};
+use crate::support::{Meta, node_name};
 
 /// The source component of the binder's events.
 const SOURCE: &str = "persistentvolume-controller";
@@ -150,7 +150,7 @@ impl Binder {
         );
         volumes.retain(|volume| !self.locks.has(volume.name()));
         let mut pods = self.pods.by_index(BY_CLAIM, &key.to_string());
-        pods.retain(|pod| !is_terminal(pod));
+        pods.retain(|pod| uses_volumes(pod));
         let placed = pods
             .iter()
             .map(|pod| node_name(pod))
@@ -174,15 +174,14 @@ impl Binder {
         if let Some(changed) = storage::bind(&volume, &claim) {
             volume = self.volumes.update(&changed).await?;
         }
-        let mark_claim = async {
-            let claim = match claim::with_volume(&claim, &volume) {
-                Some(changed) => self.claims.update(&changed).await?,
-                None => claim,
-            };
-            self.set_claim_phase(&claim, status::BOUND, Some(&volume))
-                .await
+        // Only the phase protects the volume from deletion, so the claim must not name the volume before the phase is written.
+        let volume = self.set_volume_phase(&volume, BOUND, "").await?;
+        let claim = match claim::with_volume(&claim, &volume) {
+            Some(changed) => self.claims.update(&changed).await?,
+            None => claim,
         };
-        try_join!(self.set_volume_phase(&volume, BOUND, ""), mark_claim).map(drop)
+        self.set_claim_phase(&claim, status::BOUND, Some(&volume))
+            .await
     }
 
     async fn settle_volume(&self, volume: Arc<PersistentVolume>) -> Outcome {
@@ -223,8 +222,10 @@ impl Binder {
             return Ok(None);
         };
         let is_it = |claim: &Arc<PersistentVolumeClaim>| claim.uid() == uid;
-        let known = self.claims.get(&key).filter(is_it);
-        let is_settled = matches!(volume::phase(volume), RELEASED | FAILED);
+        let cached = self.claims.get(&key);
+        // A claim with another UID may be an outdated copy, even if the volume is released: a user can rewrite `claimRef`.
+        let is_settled = cached.is_none() && matches!(volume::phase(volume), RELEASED | FAILED);
+        let known = cached.filter(is_it);
         if known.is_some() || is_settled || uid.is_empty() {
             return Ok(known);
         }

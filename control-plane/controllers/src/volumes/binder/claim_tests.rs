@@ -282,3 +282,63 @@ fn a_restored_claim_is_not_bound_to_a_volume_that_is_being_deleted() {
     check(Some("pvc-u"), "Delete", deleted, "WaitForVolumeDeletion");
     check(None, "Delete", None, "WaitForVolumeDeletion");
 }
+
+#[test]
+fn a_selector_restricts_the_search_but_not_a_volume_that_the_claim_names() {
+    let selector = json!({"matchLabels": {"tier": "gold"}});
+    let view = View {
+        named: Some(volume("v", json!({}))),
+        volumes: vec![volume("v", json!({}))],
+        ..View::default()
+    };
+    let searching = claim(json!({"selector": selector}), &[]);
+    assert!(step(&searching, &view).starts_with("FailedBinding"));
+    let naming = claim(json!({"selector": selector, "volumeName": "v"}), &[]);
+    assert_eq!(step(&naming, &view), "bind v");
+}
+
+#[test]
+fn a_volume_with_another_class_or_mode_is_neither_found_nor_taken_by_name() {
+    for (spec, reason) in [
+        (
+            json!({"storageClassName": "fast"}),
+            "storageClassName does not match",
+        ),
+        (
+            json!({"volumeAttributesClassName": "gold"}),
+            "volumeAttributesClassName does not match",
+        ),
+        (json!({"volumeMode": "Block"}), "incompatible volumeMode"),
+        (
+            json!({"accessModes": ["ReadOnlyMany"]}),
+            "incompatible accessMode",
+        ),
+    ] {
+        let view = View {
+            named: Some(volume("v", spec.clone())),
+            volumes: vec![volume("v", spec.clone())],
+            ..View::default()
+        };
+        let found = step(&claim(json!({}), &[]), &view);
+        assert!(found.starts_with("FailedBinding"), "{spec}: {found}");
+        let found = step(&claim(json!({"volumeName": "v"}), &[]), &view);
+        assert!(found.ends_with(reason), "{spec}: {found}");
+        assert_eq!(step(&claim(spec, &[]), &view), "bind v");
+    }
+}
+
+#[test]
+fn an_interrupted_binding_is_completed_with_the_same_volume() {
+    let check = |uid: &str, expect: &str| {
+        let reference = json!({"namespace": "ns", "name": "c", "uid": uid});
+        let spec = json!({"claimRef": reference, "capacity": {"storage": "9Gi"}});
+        let view = View {
+            volumes: vec![volume("small", json!({})), volume("large", spec)],
+            ..View::default()
+        };
+        assert_eq!(step(&claim(json!({}), &[]), &view), expect, "{uid}");
+    };
+    check("u", "bind large");
+    check("", "bind large");
+    check("earlier", "bind small");
+}

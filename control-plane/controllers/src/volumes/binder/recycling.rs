@@ -13,7 +13,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use super::Binder;
 use super::claim::VolumeEvent;
 use crate::error::{Error, Outcome};
-use crate::support::{Meta, is_controlled_by, is_terminal, owner_reference, phase};
+use crate::support::{Meta, is_controlled_by, owner_reference, phase};
+use crate::volumes::uses_volumes;
 
 const NAMESPACE: &str = "default";
 const PREFIX: &str = "recycler-for-";
@@ -94,10 +95,7 @@ impl Binder {
     fn check_unused(&self, volume: &Arc<PersistentVolume>) -> Outcome {
         let claim = storage::claim_key(volume).unwrap_or_default();
         let pods = self.pods.by_index(BY_CLAIM, &claim.to_string());
-        let running = pods.iter().filter(|pod| !is_terminal(pod));
-        let names: Vec<String> = running
-            .map(|pod| ObjectKey::of(pod.as_ref()).to_string())
-            .collect();
+        let names = users(&pods, self.claims.get(&claim).is_some());
         if names.is_empty() {
             return Ok(());
         }
@@ -117,6 +115,15 @@ impl Binder {
         let message = format!("volume {} has changed", volume.name());
         Err(Error::NotReady(message))
     }
+}
+
+/// Returns the keys of the pods that still use a released volume, given the pods that name its former claim. If a claim of that name
+/// exists, they use that claim instead, and may be waiting for this volume to become available.
+fn users(pods: &[Arc<Pod>], claim_exists: bool) -> Vec<String> {
+    let users = pods.iter().filter(|pod| !claim_exists && uses_volumes(pod));
+    users
+        .map(|pod| ObjectKey::of(pod.as_ref()).to_string())
+        .collect()
 }
 
 fn progress(pod: &Pod, wanted: &Pod, volume: &PersistentVolume) -> Progress {
@@ -291,5 +298,22 @@ mod tests {
         check(with(path, json!("/b")), Progress::Foreign);
         let args = "/spec/containers/0/args/1";
         check(with(args, json!("true")), Progress::Foreign);
+    }
+
+    #[test]
+    fn only_live_pods_of_the_deleted_claim_delay_recycling() {
+        let deleted = Some("2026-01-01T00:00:00Z");
+        for (phase, deleted, claim_exists, expect) in [
+            ("Running", None, false, "ns/p"),
+            ("Pending", None, false, "ns/p"),
+            ("Succeeded", None, false, ""),
+            ("Pending", deleted, false, ""),
+            ("Pending", None, true, ""),
+        ] {
+            let pod = json!({"metadata": {"namespace": "ns", "name": "p", "deletionTimestamp": deleted}, "status": {"phase": phase}});
+            let pod: Pod = serde_json::from_value(pod).expect("a pod");
+            let found = users(&[Arc::new(pod)], claim_exists).join(",");
+            assert_eq!(found, expect, "{phase} {deleted:?} {claim_exists}");
+        }
     }
 }
