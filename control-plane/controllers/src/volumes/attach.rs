@@ -17,6 +17,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use api_client::{Change, DeleteOptions, ObjectKey, Patch, is_already_exists, is_not_found};
 use async_trait::async_trait;
+use component_metrics::Component::ControllerManager;
+use component_metrics::CounterVec;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::{
     VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec,
@@ -30,7 +32,16 @@ use crate::error::{Error, Outcome};
 use crate::support::Meta;
 use objects::Objects;
 use pending::PendingAttachments;
-use plan::{DesiredVolume, NodeState, Plan, ReconcilerState, has_spoken, mounted, plan, reported};
+use plan::{
+    DesiredVolume, NodeState, Plan, ReconcilerState, has_spoken, is_out_of_service, mounted, plan,
+    reported,
+};
+
+static FORCED_DETACHES: CounterVec<1> = ControllerManager.counter(
+    "attach_detach_controller_attachdetach_controller_forced_detaches",
+    "Volumes that were detached without waiting for their node to unmount them",
+    ["reason"],
+);
 
 /// Starts the attach-detach controller. Its queue holds the names of nodes.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -103,6 +114,7 @@ impl AttachDetach {
             exists: known.is_some(),
             node: known.or_else(|| self.gone.lock().get(node).cloned()),
             needed: self.objects.needed_on(node),
+            unresolved: self.objects.unresolved_on(node),
             attachments: self.objects.attached_to(node),
         }
     }
@@ -127,6 +139,8 @@ impl AttachDetach {
         };
         let is_silent = node.as_ref().is_some_and(|node| !has_spoken(node));
         let mounted = node.as_ref().map(mounted).unwrap_or_default();
+        // A request that fails does not delay the other volumes.
+        let mut outcome = Ok(());
         for detach in &plan.detach {
             let attachment = detach.attachment.name();
             // Once it is unmounted, the node's change leads here again.
@@ -147,11 +161,16 @@ impl AttachDetach {
                 .delete::<VolumeAttachment>(None, attachment, &options)
                 .await
             {
-                Err(status) if !is_not_found(&status) => return Err(status.into()),
+                Err(status) if !is_not_found(&status) => outcome = Err(Error::Api(status)),
+                Ok(()) if detach.by_force => {
+                    let is_off = known.is_some_and(is_out_of_service);
+                    let reason = if is_off { "out-of-service" } else { "timeout" };
+                    FORCED_DETACHES.with([reason]).inc();
+                }
                 _ => {}
             }
         }
-        Ok(())
+        outcome
     }
 
     async fn attach(&self, node: &str, view: &NodeState, plan: &Plan) -> Outcome {
@@ -165,12 +184,14 @@ impl AttachDetach {
                 }
             }
         }
+        let mut outcome: Outcome = Ok(());
         for name in &plan.attach {
             if let Some(needed) = view.needed.get(name) {
-                self.request(node, name, needed).await?;
+                let requested = self.request(node, name, needed).await;
+                outcome = outcome.and(requested);
             }
         }
-        Ok(())
+        outcome
     }
 
     /// Asks the volume's driver to attach it to `node`.

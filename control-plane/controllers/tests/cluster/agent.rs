@@ -5,14 +5,20 @@
 use api_client::{Client, DeleteOptions, Patch, RawEvent};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use serde_json::json;
+use serde_json::{Value, json};
 
 pub const NODE: &str = "node-1";
+
+/// Returns a Node as its agent registers it.
+pub fn registered_node(name: &str) -> Value {
+    let annotations = json!({"volumes.kubernetes.io/controller-managed-attach-detach": "true"});
+    json!({"metadata": {"name": name, "annotations": annotations}})
+}
 
 pub async fn run(client: Client) {
     let ready = json!([{"type": "Ready", "status": "True", "reason": "KubeletReady", "message": "",
         "lastHeartbeatTime": "2026-01-01T00:00:00Z", "lastTransitionTime": "2026-01-01T00:00:00Z"}]);
-    let node: Node = serde_json::from_value(json!({"metadata": {"name": NODE}})).expect("a node");
+    let node: Node = serde_json::from_value(registered_node(NODE)).expect("a node");
     client.create(None, &node).await.expect("a node");
     client
         .patch::<Node>(

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{Event, Node, PersistentVolume, PersistentVolume
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use serde_json::{Value, json};
 
-use crate::agent::NODE;
+use crate::agent::{NODE, registered_node};
 use crate::fixture::Cluster;
 
 const DRIVER: &str = "disks.example";
@@ -90,7 +90,7 @@ async fn event(cluster: &Cluster, pod: &str, message: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_volume_moves_to_another_node_when_the_first_is_done_with_it() {
     let cluster = Cluster::start().await;
-    let other = json!({"metadata": {"name": "node-2"}});
+    let other = registered_node("node-2");
     cluster.create::<Node>(other).await;
     bound(&cluster, "disk", DRIVER).await;
     cluster
@@ -175,9 +175,7 @@ async fn only_volumes_whose_driver_requires_it_are_attached() {
 async fn volumes_are_detached_from_a_node_that_is_out_of_service() {
     let cluster = Cluster::start().await;
     bound(&cluster, "disk", DRIVER).await;
-    cluster
-        .create::<Node>(json!({"metadata": {"name": "lost"}}))
-        .await;
+    cluster.create::<Node>(registered_node("lost")).await;
     cluster
         .create_in::<Pod>("default", user("user", "disk", "lost"))
         .await;

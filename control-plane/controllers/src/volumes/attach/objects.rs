@@ -1,6 +1,6 @@
 //! Reads volumes and their users from the informers, and queues the nodes that a change affects.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use api_client::storage::{
@@ -8,15 +8,16 @@ use api_client::storage::{
 };
 use api_client::{Change, Informer, ObjectKey};
 use k8s_openapi::api::core::v1::{
-    AttachedVolume, ContainerStatus, Node, PersistentVolume, PersistentVolumeClaim, Pod,
+    AttachedVolume, Node, PersistentVolume, PersistentVolumeClaim, Pod,
 };
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 
 use super::names::{Attachable, is_attachment};
-use super::plan::{DesiredVolume, OtherAttachment, has_spoken};
+use super::plan::{DesiredVolume, OtherAttachment, has_spoken, is_managed};
 use crate::context::{Context, Queue};
 use crate::node_lifecycle::BY_NODE;
-use crate::support::{Meta, is_ready_node, is_terminal, node_name, taints};
+use crate::support::{Meta, is_ready_node, node_name, taints};
+use crate::volumes::uses_volumes;
 
 /// The name of the index of volumes by the unique name under which a node's status lists them.
 const BY_UNIQUE_NAME: &str = "by unique name";
@@ -72,11 +73,8 @@ impl Objects {
         };
         let keys = queue.clone();
         self.pods.on_change(move |change| {
-            let pod = change.object();
-            let is_same = matches!(change, Change::Applied { old: Some(old), new }
-                if old.uid() == new.uid() && node_name(old) == node_name(new) && uses_volumes(old) == uses_volumes(new));
-            if claim_names(pod).next().is_some() && !is_same {
-                add(&keys, node_name(pod));
+            for node in affected_nodes(change) {
+                add(&keys, node);
             }
         });
         let (keys, objects) = (queue.clone(), self.clone());
@@ -87,7 +85,7 @@ impl Objects {
         });
         let (keys, objects) = (queue.clone(), self.clone());
         self.volumes.on_change(move |change| {
-            let users = objects.users_of(change.object());
+            let users = objects.users_of_handle(change.object());
             users.iter().for_each(|pod| add(&keys, node_name(pod)));
         });
         let (keys, objects) = (queue.clone(), self.clone());
@@ -97,7 +95,7 @@ impl Objects {
             // Those who wait for the volume may have it now, or are told where it is.
             let name = attachment.spec.source.persistent_volume_name.as_deref();
             let volume = name.and_then(|name| objects.volumes.get(&ObjectKey::new("", name)));
-            let users = volume.map(|volume| objects.users_of(&volume));
+            let users = volume.map(|volume| objects.users_of_handle(&volume));
             users
                 .iter()
                 .flatten()
@@ -154,6 +152,17 @@ impl Objects {
         needed
     }
 
+    /// Returns the UIDs of the node's pods that name a claim which does not lead to a CSI volume, for example because it was deleted.
+    pub(super) fn unresolved_on(&self, node: &str) -> HashSet<String> {
+        let mut pods = self.pods.by_index(USERS_BY_NODE, node);
+        pods.retain(|pod| {
+            uses_volumes(pod)
+                && claim_names(pod)
+                    .any(|(claim, is_own)| self.volume(pod, &claim, is_own).is_none())
+        });
+        pods.iter().map(|pod| pod.uid().to_owned()).collect()
+    }
+
     /// Returns the attachments of an exclusive volume to nodes other than `node`.
     pub(super) fn elsewhere(&self, volume: &Attachable, node: &str) -> Vec<OtherAttachment> {
         if !volume.is_exclusive {
@@ -194,6 +203,20 @@ impl Objects {
         driver.is_none_or(|driver| driver.spec.attach_required != Some(false))
     }
 
+    /// Returns the users of a volume, and those of other PersistentVolumes with the same driver and handle, which share its attachments.
+    fn users_of_handle(&self, volume: &PersistentVolume) -> Vec<Arc<Pod>> {
+        let mut users = self.users_of(volume);
+        if let Some(attachable) = Attachable::of(volume) {
+            let same = self
+                .volumes
+                .by_index(BY_UNIQUE_NAME, &attachable.unique_name());
+            for other in same.iter().filter(|other| other.name() != volume.name()) {
+                users.extend(self.users_of(other));
+            }
+        }
+        users
+    }
+
     fn users_of(&self, volume: &PersistentVolume) -> Vec<Arc<Pod>> {
         let claim = claim_key(volume);
         claim.map_or_else(Vec::new, |claim| self.users(&claim.namespace, &claim.name))
@@ -209,22 +232,25 @@ impl Objects {
     }
 }
 
-/// Returns whether the pod may still use its volumes: it has not finished, and it is not a deleted pod whose containers have all
-/// terminated.
-fn uses_volumes(pod: &Pod) -> bool {
-    let status = pod.status.as_ref();
-    let containers = status.into_iter().flat_map(|s| {
-        [
-            &s.init_container_statuses,
-            &s.container_statuses,
-            &s.ephemeral_container_statuses,
-        ]
-    });
-    let is_running = |container: &ContainerStatus| {
-        let state = container.state.as_ref();
-        state.is_none_or(|s| s.terminated.is_none() && s.waiting.is_none())
+/// Returns the nodes whose needed volumes a pod's change may affect. After a broken watch, a pod that was replaced appears as an update, and
+/// its predecessor may have run on another node.
+fn affected_nodes(change: &Change<Pod>) -> Vec<&str> {
+    let pod = change.object();
+    let old = match change {
+        Change::Applied { old, .. } => old.as_ref(),
+        Change::Deleted(_) => None,
     };
-    !is_terminal(pod) && (!pod.is_deleting() || containers.flatten().flatten().any(is_running))
+    let is_same = old.is_some_and(|old| {
+        old.uid() == pod.uid()
+            && node_name(old) == node_name(pod)
+            && uses_volumes(old) == uses_volumes(pod)
+    });
+    if is_same {
+        return Vec::new();
+    }
+    let versions = old.into_iter().chain([pod]);
+    let users = versions.filter(|pod| claim_names(pod).next().is_some());
+    users.map(|pod| node_name(pod)).collect()
 }
 
 /// Returns whether two versions of a Node are the same in everything that affects its volumes.
@@ -238,6 +264,34 @@ fn is_like(old: &Node, new: &Node) -> bool {
     old.uid() == new.uid()
         && is_ready_node(old) == is_ready_node(new)
         && has_spoken(old) == has_spoken(new)
+        && is_managed(old) == is_managed(new)
         && taints(old) == taints(new)
         && volumes(old) == volumes(new)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_replaced_pod_affects_the_node_of_its_predecessor() {
+        let pod = |uid: &str, node: &str, phase: &str| -> Arc<Pod> {
+            let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}});
+            let pod = json!({"metadata": {"uid": uid}, "status": {"phase": phase},
+                "spec": {"containers": [], "nodeName": node, "volumes": [volume]}});
+            Arc::new(serde_json::from_value(pod).expect("a pod"))
+        };
+        let first = pod("1", "a", "Pending");
+        for (new, expect) in [
+            (pod("1", "a", "Running"), ""),
+            (pod("1", "a", "Failed"), "a a"),
+            (pod("2", "b", "Pending"), "a b"),
+        ] {
+            let old = Some(first.clone());
+            let change = Change::Applied { old, new };
+            assert_eq!(affected_nodes(&change).join(" "), expect);
+        }
+        assert_eq!(affected_nodes(&Change::Deleted(first)), ["a"]);
+    }
 }

@@ -18,6 +18,9 @@ const ATTACH_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
 /// The taint with which an administrator asserts that a node is powered off.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
+/// The annotation with which a node's agent leaves the attaching of its volumes to this controller.
+const CONTROLLER_MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
+
 /// A volume that pods on the node use.
 pub(super) struct DesiredVolume {
     pub(super) volume: Attachable,
@@ -42,6 +45,8 @@ pub(super) struct NodeState {
     pub(super) exists: bool,
     /// The volumes that the node's pods need, by the names of their attachments.
     pub(super) needed: BTreeMap<String, DesiredVolume>,
+    /// The UIDs of the node's pods that name a claim which does not lead to a CSI volume.
+    pub(super) unresolved: HashSet<String>,
     /// The attachments that the controller created for this node.
     pub(super) attachments: Vec<Arc<VolumeAttachment>>,
 }
@@ -51,8 +56,26 @@ pub(super) struct NodeState {
 pub(super) struct ReconcilerState {
     /// The time since which each attachment has not been needed by any pod.
     idle: HashMap<String, Timestamp>,
+    /// The UIDs of the pods that last needed each attachment.
+    users: HashMap<String, Vec<String>>,
     /// The keys of the events that were already recorded and still apply.
     recorded: HashSet<String>,
+}
+
+impl ReconcilerState {
+    /// Records which pods need each attachment. A pod stays a user if its claim or volume is deleted by force while it runs.
+    fn track_users(&mut self, view: &NodeState) {
+        self.users.retain(|_, users| {
+            users.retain(|uid| view.unresolved.contains(uid));
+            !users.is_empty()
+        });
+        for (name, needed) in &view.needed {
+            let users = self.users.entry(name.clone()).or_default();
+            users.extend(needed.pods.iter().map(|pod| pod.uid().to_owned()));
+            users.sort();
+            users.dedup();
+        }
+    }
 }
 
 /// An event about a pod.
@@ -89,6 +112,15 @@ pub(super) fn has_spoken(node: &Node) -> bool {
     conditions.is_some_and(|all| !all.is_empty())
 }
 
+/// Returns whether the controller attaches volumes to the node. A virtual node, for example, does not ask for that.
+pub(super) fn is_managed(node: &Node) -> bool {
+    node.annotation(CONTROLLER_MANAGED).is_some()
+}
+
+pub(super) fn is_out_of_service(node: &Node) -> bool {
+    taints(node).iter().any(|taint| taint.key == OUT_OF_SERVICE)
+}
+
 /// The volumes that the node says it has mounted or is about to mount: their names by those of their attachments.
 pub(super) fn mounted(node: &Node) -> BTreeMap<String, String> {
     let names = node.status.as_ref().and_then(|s| s.volumes_in_use.as_ref());
@@ -107,16 +139,18 @@ pub(super) fn reported(node: &Node) -> Vec<AttachedVolume> {
 
 pub(super) fn plan(view: &NodeState, memory: &mut ReconcilerState) -> Plan {
     let reported = view.node.as_deref().map(reported).unwrap_or_default();
+    let may_attach = view.exists && view.node.as_deref().is_some_and(is_managed);
     let mut plan = Plan::default();
     for (name, needed) in &view.needed {
         let mut attachments = view.attachments.iter();
         match attachments.find(|a| a.name() == name) {
             Some(attachment) => plan.sync_attachment(view, needed, attachment, &reported),
-            None if !view.exists => {}
+            None if !may_attach => {}
             None if needed.elsewhere.is_empty() => plan.attach.push(name.clone()),
             None => plan.blame_others(needed, name),
         }
     }
+    memory.track_users(view);
     plan.release(view, memory);
     // Volumes of other kinds are not this controller's.
     let foreign = |volume: &AttachedVolume| attachment_of(&volume.name, "").is_none();
@@ -181,7 +215,7 @@ impl Plan {
         let mounted = spoken.map(mounted);
         let node = view.node.as_deref().filter(|_| view.exists);
         let is_ready = node.is_some_and(is_ready_node);
-        let is_off = node.is_some_and(|n| taints(n).iter().any(|t| t.key == OUT_OF_SERVICE));
+        let is_off = node.is_some_and(is_out_of_service);
         let former = std::mem::take(&mut memory.idle);
         for attachment in &view.attachments {
             let name = attachment.name();
@@ -189,9 +223,12 @@ impl Plan {
                 continue;
             }
             let since = former.get(name).copied().unwrap_or(view.now);
-            memory.idle.insert(name.into(), since);
+            let is_idle = !memory.users.contains_key(name);
+            if is_idle {
+                memory.idle.insert(name.into(), since);
+            }
             let end = since + MAX_WAIT_FOR_UNMOUNT;
-            let by_force = is_off || (!is_ready && view.now >= end);
+            let by_force = is_off || (is_idle && !is_ready && view.now >= end);
             // Nobody knows what a node has mounted that was never heard of.
             let is_mounted = mounted.as_ref().is_none_or(|all| all.contains_key(name));
             if !is_mounted || by_force {
@@ -201,7 +238,7 @@ impl Plan {
                 });
                 continue;
             }
-            if !is_ready {
+            if is_idle && !is_ready {
                 self.requeue_at(end);
             }
             let unique = mounted.as_ref().and_then(|all| all.get(name));

@@ -24,7 +24,7 @@ fn pod(namespace: &str, name: &str) -> Arc<Pod> {
 fn node(ready: &str, attached: bool, mounted: bool) -> Value {
     let (name, volume) = (volume().unique_name(), json!([]));
     let conditions = json!([{"type": "Ready", "status": ready, "lastTransitionTime": NOW}]);
-    json!({"metadata": {"name": "n"}, "status": {
+    json!({"metadata": {"name": "n", "annotations": {CONTROLLER_MANAGED: "true"}}, "status": {
         "conditions": conditions,
         "volumesAttached": if attached { json!([{"name": name, "devicePath": ""}]) } else { volume.clone() },
         "volumesInUse": if mounted { json!([name]) } else { volume },
@@ -56,6 +56,7 @@ fn view(node: Value, needed: bool, attachment: Option<Value>) -> NodeState {
         exists: node.is_some(),
         node,
         needed: needed.into_iter().collect(),
+        unresolved: HashSet::new(),
         attachments: attachment.into_iter().map(Arc::new).collect(),
     }
 }
@@ -215,4 +216,42 @@ fn non_csi_volumes_stay_in_the_node_status() {
         json!([{"name": "kubernetes.io/iscsi/a:b:0", "devicePath": "/dev/x"}]);
     let plan = plan(&view(node, false, None), &mut ReconcilerState::default());
     assert_eq!(plan.attached[0].device_path, "/dev/x");
+}
+
+#[test]
+fn a_volume_is_not_taken_from_a_pod_whose_claim_was_deleted_by_force() {
+    let mut memory = ReconcilerState::default();
+    let running = view(node("True", true, true), true, Some(attached()));
+    assert_eq!(recorded(&running, &mut memory), "report");
+    let mut lost = view(node("Unknown", true, true), false, Some(attached()));
+    lost.unresolved.insert("p".into());
+    assert_eq!(recorded(&lost, &mut memory), "report");
+    lost.now += SignedDuration::from_mins(60);
+    assert_eq!(recorded(&lost, &mut memory), "report");
+    // The wait for the unmount begins when the pod is gone.
+    lost.unresolved.clear();
+    assert_eq!(recorded(&lost, &mut memory), "report; at 13:06");
+    lost.now += SignedDuration::from_mins(6);
+    assert_eq!(recorded(&lost, &mut memory), "force");
+}
+
+#[test]
+fn the_wait_for_an_unmount_begins_again_after_a_pod_has_needed_the_volume() {
+    let mut memory = ReconcilerState::default();
+    for (minutes, needed, expect) in [
+        (0, false, "report; at 12:06"),
+        (5, true, "report"),
+        (7, false, "report; at 12:13"),
+    ] {
+        let mut state = view(node("Unknown", true, true), needed, Some(attached()));
+        state.now += SignedDuration::from_mins(minutes);
+        assert_eq!(recorded(&state, &mut memory), expect, "{minutes}");
+    }
+}
+
+#[test]
+fn no_volume_is_attached_to_a_node_that_does_not_ask_the_controller() {
+    let mut unmanaged = node("True", false, false);
+    unmanaged["metadata"]["annotations"] = json!({});
+    check(view(unmanaged, true, None), "");
 }
