@@ -59,7 +59,6 @@ mod pod_certificate_request;
 mod pod_checks;
 mod pod_defaults;
 mod pod_disruption_budget;
-mod pod_phase;
 mod pod_warnings;
 mod priority_class;
 mod priority_level;
@@ -107,8 +106,6 @@ pub use expressions::{
     CompileError, CompiledExpression, ExpressionCompiler, ReturnType, UsedVariables,
 };
 pub use pod_defaults::default_pod_level_resources;
-pub use pod_phase::is_pod_terminal;
-pub use resources::is_extended_resource_name;
 pub use size_limits::check_size_limits;
 pub use static_manifests::{STATIC_SUFFIX, reserved_name_error, reserved_name_warning};
 pub use strategy_options::{

@@ -3,6 +3,7 @@
 //! Upstream: `pkg/apis/core/validation/validation.go`.
 
 use api_machinery::{FieldError, FieldPath, Quantity, qualified_name_errors};
+use component_helpers::is_extended_resource_name;
 use serde_json::{Map, Value};
 
 use super::checks::{Errors, invalid_each};
@@ -50,13 +51,6 @@ fn is_standard(name: &str) -> bool {
 /// Whether Kubernetes itself knows the resource; others come from device plugins and the like.
 pub(super) fn is_native(name: &str) -> bool {
     !name.contains('/') || name.contains("kubernetes.io/")
-}
-
-/// Returns whether the resource is an extended resource, which something other than Kubernetes provides.
-pub fn is_extended_resource_name(name: &str) -> bool {
-    !is_native(name)
-        && !name.starts_with(REQUESTS)
-        && qualified_name_errors(&format!("{REQUESTS}{name}")).is_empty()
 }
 
 /// Returns whether the resource may be overcommitted, so that the containers' limits may exceed what a node has.

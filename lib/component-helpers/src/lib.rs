@@ -11,10 +11,12 @@ mod cron;
 mod duration;
 mod lru;
 mod operator;
+mod pod_phase;
 mod qos;
 mod quantity;
 mod quote;
 pub mod resource;
+mod resource_names;
 
 pub use boolean::{parse_bool, query_bool};
 pub use cron::{Schedule, ScheduleError, is_time_zone};
@@ -23,6 +25,8 @@ pub use duration::{
 };
 pub use lru::Lru;
 pub use operator::Operator;
+pub use pod_phase::{is_pod_phase_terminal, is_pod_terminal};
 pub use qos::{QosClass, compute_pod_qos, pod_qos};
 pub use quantity::{Quantity, QuantityError, QuantityFormat, canonical_quantity};
 pub use quote::go_quote;
+pub use resource_names::is_extended_resource_name;

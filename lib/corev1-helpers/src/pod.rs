@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use component_helpers::Quantity;
 use component_helpers::resource::{
     ContainerResources, ContainerType, Field, Options, PodView, ResourceList, StatusResources,
     aggregate_containers,
 };
+use component_helpers::{Quantity, is_pod_phase_terminal};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 
@@ -15,11 +15,6 @@ type ApiResourceList = BTreeMap<String, ApiQuantity>;
 /// Whether an init container runs as long as the pod does.
 pub fn is_sidecar(container: &Container) -> bool {
     ContainerType::of_init(container.restart_policy.as_deref()) == ContainerType::Sidecar
-}
-
-/// Whether a pod in this phase has ended for good.
-pub fn is_pod_phase_terminal(phase: Option<&str>) -> bool {
-    matches!(phase, Some("Succeeded" | "Failed"))
 }
 
 /// Whether the pod's status says that it has ended for good.

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use component_helpers::is_pod_phase_terminal;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
@@ -119,7 +120,7 @@ fn addresses(pod: &core::Pod) -> Vec<IpAddr> {
     let (Some(spec), Some(status)) = (&pod.spec, &pod.status) else {
         return Vec::new();
     };
-    let has_finished = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
+    let has_finished = is_pod_phase_terminal(status.phase.as_deref());
     if has_finished || spec.host_network == Some(true) {
         return Vec::new();
     }

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use corev1_helpers::is_node_status_ready;
 use health::Problem;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
@@ -138,9 +139,9 @@ impl Heartbeat {
         let (config, runtime) = (&self.config, &memory.runtime);
         let status = status::status(config, &self.machine, local, runtime, &stored, now);
 
-        let ready = is_ready(&status);
+        let ready = is_node_status_ready(&status);
         let is_covered = memory.grace.covers(!ready, problems, Instant::now());
-        if is_covered && is_ready(&stored) && !local.is_shutting_down {
+        if is_covered && is_node_status_ready(&stored) && !local.is_shutting_down {
             return false;
         }
         let is_written = memory.written.as_ref().is_some_and(|(written, at)| {
@@ -232,14 +233,6 @@ impl Heartbeat {
         let message = format!("Node {name} status is now: {reason}");
         self.recorder.node(name, false, reason, message);
     }
-}
-
-fn is_ready(status: &NodeStatus) -> bool {
-    status
-        .conditions
-        .iter()
-        .flatten()
-        .any(|c| c.type_ == "Ready" && c.status == "True")
 }
 
 fn is_newer(node: &Node, than: &Node) -> bool {

@@ -131,7 +131,7 @@ fn is_awaited(node: &Node, version: KubernetesVersion) -> bool {
         .as_ref()
         .and_then(|status| status.node_info.as_ref());
     let reported = info.map_or("", |info| &info.kubelet_version);
-    status::is_ready(node)
+    corev1_helpers::is_node_ready(node)
         && version::in_git_version(reported).is_some_and(|has| has >= version::first_with(version))
         && reported.parse() != Ok(version)
 }

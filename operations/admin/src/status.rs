@@ -27,7 +27,7 @@ use crate::cluster::{ClusterAccess, Connection};
 use crate::errors::{describe, is_forbidden};
 use crate::{Output, certificate};
 use local::Local;
-pub use nodes::{is_ready, list as nodes};
+pub use nodes::list as nodes;
 pub use rows::all as rows;
 
 /// A server that does not respond within this is not ready.
@@ -83,7 +83,10 @@ pub async fn check_api(mut cluster: ClusterAccess) -> Result<()> {
 /// Fails unless at least one node is Ready.
 pub async fn check_node(cluster: &ClusterAccess) -> Result<()> {
     let nodes = in_time(nodes(&cluster.client().await?)).await?;
-    ensure!(nodes.iter().any(is_ready), "no node is Ready");
+    ensure!(
+        nodes.iter().any(corev1_helpers::is_node_ready),
+        "no node is Ready"
+    );
     Ok(())
 }
 

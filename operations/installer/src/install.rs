@@ -315,7 +315,7 @@ async fn greet(args: &Options) -> Result<()> {
                 .iter()
                 .find(|node| node.metadata.name.as_ref() == Some(&name));
             ensure!(
-                own.is_some_and(status::is_ready),
+                own.is_some_and(corev1_helpers::is_node_ready),
                 "the node {name} is not Ready: `xebec status` shows why"
             );
             Ok(())

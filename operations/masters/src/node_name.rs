@@ -25,7 +25,7 @@ pub async fn check(store: &Store, name: &str, headers: &HeaderMap) -> Result<(),
     let node: Node = serde_json::from_slice(&stored.value).map_err(Status::internal_error)?;
     let taken = match node::NodeKey::of(&node) {
         Some(owner) => key != owner,
-        None => is_ready(&node),
+        None => corev1_helpers::is_node_ready(&node),
     };
     if !taken {
         return Ok(());
@@ -33,9 +33,4 @@ pub async fn check(store: &Store, name: &str, headers: &HeaderMap) -> Result<(),
     let message = node::NameTaken(name.to_owned()).to_string();
     tracing::warn!(name, "refused a master: {message}");
     Err(Status::new(409, Reason::Conflict, message))
-}
-
-fn is_ready(node: &Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|s| &s.conditions).flatten();
-    conditions.any(|c| c.type_ == "Ready" && c.status == "True")
 }

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 use api_machinery::{ObjectExt, Status};
 use async_trait::async_trait;
+use component_helpers::is_extended_resource_name;
 use serde_json::json;
-use validation::is_extended_resource_name;
 
 use super::{containers, push, writes};
 use crate::interfaces::{Admission, Attributes};

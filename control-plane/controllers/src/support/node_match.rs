@@ -1,4 +1,4 @@
-//! A node's taints and readiness. Pure.
+//! A node's taints. Pure.
 
 use corev1_helpers::tolerates_any;
 use k8s_openapi::api::core::v1::{Node, Taint, Toleration};
@@ -20,13 +20,4 @@ pub(crate) fn taints(node: &Node) -> &[Taint] {
         .as_ref()
         .and_then(|s| s.taints.as_deref())
         .unwrap_or_default()
-}
-
-pub(crate) fn is_ready_node(node: &Node) -> bool {
-    let mut conditions = node
-        .status
-        .iter()
-        .filter_map(|s| s.conditions.as_ref())
-        .flatten();
-    conditions.any(|c| c.type_ == "Ready" && c.status == "True")
 }

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use api_machinery::{ObjectExt, ObjectMutExt, Timestamp, controller_of};
+use component_helpers::is_pod_terminal;
 use serde_json::Value;
 
 use super::decision::Decision;
@@ -60,9 +61,7 @@ pub(super) fn reason_to_skip(entry: &Entry, object: &Value, is_root: bool) -> Op
         .any(|owner| owner.kind() == "Pod");
     match entry.change.group_resource() {
         PODS if controller_of(object).is_some() => Some("its controller replaces it"),
-        PODS if matches!(object.text(&["status", "phase"]), "Succeeded" | "Failed") => {
-            Some("it had finished")
-        }
+        PODS if is_pod_terminal(object) => Some("it had finished"),
         ("", "nodes") => Some("a node registers itself when its agent restarts"),
         _ if belonged_to_pod && !is_root => Some("it belonged to a pod"),
         _ => None,

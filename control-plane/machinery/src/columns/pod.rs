@@ -1,5 +1,6 @@
 //! Table columns of pods, whose status cell summarizes the phase, the conditions and every container.
 
+use component_helpers::is_pod_terminal;
 use serde_json::{Value, json};
 
 use super::cells::{self, NONE};
@@ -227,9 +228,10 @@ fn final_reason(pod: &Value, reason: String) -> String {
     if pod.text(&["status", "reason"]) == "NodeLost" {
         return "Unknown".to_owned();
     }
-    match pod.text(&["status", "phase"]) {
-        "Succeeded" | "Failed" => reason,
-        _ => "Terminating".to_owned(),
+    if is_pod_terminal(pod) {
+        reason
+    } else {
+        "Terminating".to_owned()
     }
 }
 

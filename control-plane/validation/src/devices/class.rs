@@ -1,6 +1,7 @@
 //! Validation of DeviceClasses, which are named selections of devices with their configuration.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt};
+use component_helpers::is_extended_resource_name;
 use serde_json::Value;
 
 use super::configuration::{CONFIGURATIONS_LIMIT, configuration};
@@ -8,7 +9,6 @@ use super::each;
 use super::selectors::selectors;
 use crate::RestStrategy;
 use crate::checks::Errors;
-use crate::resources::is_extended_resource_name;
 
 pub(crate) struct DeviceClass;
 

@@ -74,7 +74,6 @@ impl NodeNetwork {
             one_per_family(all.filter_map(|a| a.address.parse().ok()), |ip| *ip)
         };
         let internal: Vec<IpAddr> = addresses("InternalIP");
-        let mut conditions = status.conditions.iter().flatten();
         Some(NodeNetwork {
             pod_cidr: *cidrs.first()?,
             address: *internal.first()?,
@@ -82,7 +81,7 @@ impl NodeNetwork {
             other_addresses: internal[1..].to_vec(),
             external_ips: addresses("ExternalIP"),
             annotations: Annotations::of(node),
-            is_ready: conditions.any(|c| c.type_ == "Ready" && c.status == "True"),
+            is_ready: corev1_helpers::is_node_ready(node),
         })
     }
 }

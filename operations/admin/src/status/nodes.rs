@@ -2,7 +2,8 @@
 
 use anyhow::{Context, Result};
 use comfy_table::{Table, presets::NOTHING};
-use k8s_openapi::api::core::v1::{Node, NodeCondition};
+use corev1_helpers::is_node_ready;
+use k8s_openapi::api::core::v1::Node;
 use kube::api::ListParams;
 use kube::{Api, Client};
 
@@ -22,15 +23,6 @@ async fn list_with(client: &Client, parameters: &ListParams) -> Result<Vec<Node>
     Ok(nodes.context("failed to list nodes")?.items)
 }
 
-fn condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondition> {
-    let conditions = node.status.as_ref()?.conditions.as_ref()?;
-    conditions.iter().find(|condition| condition.type_ == kind)
-}
-
-pub fn is_ready(node: &Node) -> bool {
-    condition(node, "Ready").is_some_and(|ready| ready.status == "True")
-}
-
 pub fn table(nodes: &[Node]) -> Table {
     let mut table = Table::new();
     table
@@ -40,7 +32,11 @@ pub fn table(nodes: &[Node]) -> Table {
         let (name, address, version) = facts(node);
         table.add_row([
             name,
-            if is_ready(node) { "Ready" } else { "NotReady" },
+            if is_node_ready(node) {
+                "Ready"
+            } else {
+                "NotReady"
+            },
             address,
             version,
         ]);
@@ -50,7 +46,7 @@ pub fn table(nodes: &[Node]) -> Table {
 
 pub fn json(node: &Node) -> serde_json::Value {
     let (name, address, version) = facts(node);
-    serde_json::json!({"name": name, "ready": is_ready(node), "address": address, "version": version})
+    serde_json::json!({"name": name, "ready": is_node_ready(node), "address": address, "version": version})
 }
 
 /// Returns the Node's name, address and version.

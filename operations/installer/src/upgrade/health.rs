@@ -169,7 +169,7 @@ impl Cluster {
                     .iter()
                     .any(|machine| machine.has_node && machine.name == name);
             ensure!(
-                !counts || status::is_ready(&node),
+                !counts || corev1_helpers::is_node_ready(&node),
                 "the node {name} is not Ready"
             );
         }

@@ -14,7 +14,7 @@ const PHASE: &str = "xebec.io/simulated-phase";
 const INVALID_PHASE: &str = "InvalidSimulatedPhase";
 
 pub(crate) fn has_ended(pod: &Value) -> bool {
-    matches!(pod.text(&["status", "phase"]), "Succeeded" | "Failed")
+    component_helpers::is_pod_terminal(pod)
 }
 
 pub(super) fn next(

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use api_client::ObjectReader;
 use api_machinery::{ObjectExt, Quantity, QuantityFormat};
 use component_helpers::resource::{Options, ResourceList, pod_limits, pod_requests, quantities};
+use component_helpers::{is_extended_resource_name, is_pod_terminal};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
-use validation::{is_extended_resource_name, is_pod_terminal};
 
 use super::devices;
 

@@ -169,7 +169,7 @@ async fn remove(
 }
 
 fn pod_is_over(pod: &Value) -> bool {
-    validation::is_pod_terminal(pod) || pod.is_being_deleted()
+    component_helpers::is_pod_terminal(pod) || pod.is_being_deleted()
 }
 
 /// Returns whether the pod can be evicted regardless of budgets, because it is pending or has ended.

@@ -74,7 +74,7 @@ pub(super) async fn stream(
     let pod = verbs::latest(core, cx, resource).await?.parse();
     let verb = cx.info.subresource.as_str();
     let phase = pod.text(&["status", "phase"]);
-    if validation::is_pod_terminal(&pod) {
+    if component_helpers::is_pod_terminal(&pod) {
         return Err(Status::bad_request(format!(
             "cannot {verb} into a container in a completed pod; current phase is {phase}"
         )));

@@ -108,7 +108,7 @@ fn grace(
     let mut period = asked
         .or_else(|| object.number(&["spec", "terminationGracePeriodSeconds"]))
         .unwrap_or(0);
-    if object.text(&["spec", "nodeName"]).is_empty() || validation::is_pod_terminal(object) {
+    if object.text(&["spec", "nodeName"]).is_empty() || component_helpers::is_pod_terminal(object) {
         period = 0;
     }
     let period = if period < 0 { 1 } else { period };
