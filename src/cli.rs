@@ -35,6 +35,7 @@ pub mod run;
 pub mod s3;
 pub mod secrets_encrypt;
 pub mod security;
+pub mod serving;
 pub mod snapshot;
 pub mod state;
 pub mod store_auth;
@@ -350,6 +351,8 @@ pub struct ServerArgs {
     /// arguments. Use the same file on all masters.
     #[arg(long, value_name = "FILE", value_parser = scheduler_configuration, help_heading = "Cluster")]
     pub scheduler_config: Option<SchedulerConfiguration>,
+    #[command(flatten, next_help_heading = "Serving the API")]
+    pub serving: serving::ServingArgs,
     #[command(flatten, next_help_heading = "API Priority and Fairness")]
     pub inflight: inflight::InflightArgs,
     #[command(flatten, next_help_heading = "History")]

@@ -34,6 +34,10 @@ pub struct ControlPlaneConfig {
     pub settings: watch::Receiver<ClusterSettings>,
     /// The API server's limits on concurrent requests.
     pub inflight: api_server::InflightLimits,
+    /// The longest time that a request may take, unless it is a stream.
+    pub request_timeout: Duration,
+    /// The oldest version of TLS that the API's port and the `component_ports` accept.
+    pub min_tls: pki::TlsVersion,
     /// Further names and addresses in the API's certificate.
     pub tls_sans: Vec<String>,
     /// The audit log's configuration, or `None` to disable auditing.

@@ -176,7 +176,7 @@ impl ControlPlane {
         let admin = Client::new(api.backend(), User::api_server());
         first_objects(&admin, &api, &pki, &url, &config).await?;
         for listener in config.test.iter().flat_map(|test| &test.listeners) {
-            api.serve_on(listener.clone(), pki.server_tls_config()?);
+            api.serve_on(listener.clone(), pki.server_tls_config(config.min_tls)?);
         }
         let kubeconfig = write_kubeconfigs(&config, &pki, &url_of(config.advertise_address), &url)?;
         let reloads = pki.reloads();
@@ -351,11 +351,12 @@ async fn start_api(
     let isolation = config.isolation.clone();
     let api_config = Config {
         listen: is_master.then_some(config.listen),
-        tls: Some(pki.server_tls_config()?),
+        tls: Some(pki.server_tls_config(config.min_tls)?),
         kubelet_tls: Some(pki.kubelet_tls_config()?),
         encryption_key: is_master.then(|| config.directory.join(ENCRYPTION_KEY_FILE)),
         settings: Settings {
             inflight: config.inflight,
+            request_timeout: config.request_timeout,
             advertise_address,
             service_cidr: (service_cidr.addr(), service_cidr.prefix_len()),
             service_ranges,
@@ -380,7 +381,7 @@ async fn start_api(
     }
     for &(whose, port) in &config.component_ports {
         let address = SocketAddr::new(config.listen.ip(), port);
-        api.serve_component(whose, address, pki.server_tls_config()?);
+        api.serve_component(whose, address, pki.server_tls_config(config.min_tls)?);
     }
     Ok(api)
 }

@@ -66,6 +66,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         documents: Vec::new(),
         settings: Settings {
             inflight: Default::default(),
+            request_timeout: api_server::DEFAULT_REQUEST_TIMEOUT,
             advertise_address: SocketAddr::from(([192, 0, 2, 1], listen.port())),
             service_cidr: (IpAddr::V4(Ipv4Addr::new(10, 43, 0, 0)), 16),
             service_ranges: Default::default(),

@@ -41,6 +41,7 @@ mod testing;
 
 pub use aggregator::Availability;
 pub use audit::{AuditConfig, AuditError, AuditWebhookConfig, PolicyError};
+pub use endpoints::deadline::DEFAULT_REQUEST_TIMEOUT;
 pub use endpoints::origin::{Origin, Undo};
 pub use endpoints::yaml::{YamlError, parse as parse_yaml};
 pub use flow_control::InflightLimits;

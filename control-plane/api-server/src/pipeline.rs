@@ -162,7 +162,8 @@ impl Core {
         let mut query = Query::parse(&request.query)?;
         query.pretty = is_pretty(&request.query, &request.headers);
         let is_stream = is_stream(&info);
-        let deadline = (!is_stream).then(|| deadline::of(&query.timeout));
+        let longest = self.settings.request_timeout;
+        let deadline = (!is_stream).then(|| deadline::of(&query.timeout, longest));
         let cx = Context {
             info,
             method: request.method,

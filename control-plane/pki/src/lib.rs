@@ -50,6 +50,7 @@ pub use rotation::{
 pub use rotation_status::RotationStatus;
 pub use signer::{CertificateUsage, CsrSummary, SignRequest, Signer, parse_csr};
 pub use store_pki::StoreTls;
+pub use tls::TlsVersion;
 pub use token_keys::{KeyError, TokenKeys};
 pub use witness::{WitnessKey, not_after};
 
@@ -334,11 +335,15 @@ impl Pki {
 
     /// TLS of the API's port: HTTP/2 and HTTP/1.1, client certificates asked for but not required. Whether a client's
     /// certificate is valid is decided by [`client_trust`](Self::client_trust), so that a bad one is answered with 401.
-    pub fn server_tls_config(&self) -> Result<Arc<rustls::ServerConfig>, PkiError> {
+    pub fn server_tls_config(
+        &self,
+        min_version: TlsVersion,
+    ) -> Result<Arc<rustls::ServerConfig>, PkiError> {
         let external = self.0.external.lock();
         let mut hints = vec![self.0.ca.load().subject(), self.0.front_proxy_ca.subject()];
         hints.extend_from_slice(&external.client_ca_subjects);
-        tls::server_config(external.serving.as_ref().unwrap_or(&self.0.serving), hints)
+        let serving = external.serving.as_ref().unwrap_or(&self.0.serving);
+        tls::server_config(serving, hints, min_version)
     }
 
     /// Verifies client certificates.

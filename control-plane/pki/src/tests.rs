@@ -169,13 +169,45 @@ fn an_authority_without_its_key_is_refused() {
     assert!(error.contains("ca.key is missing"), "{error}");
 }
 
+fn acceptor(pki: &Pki, min_version: TlsVersion) -> TlsAcceptor {
+    TlsAcceptor::from(pki.server_tls_config(min_version).expect("configuration"))
+}
+
+#[tokio::test]
+async fn a_client_below_the_minimum_version_of_tls_is_refused() {
+    use rustls::version::{TLS12, TLS13};
+    let dir = tempfile::tempdir().expect("directory");
+    let pki = Pki::load_or_create(dir.path(), &config()).expect("created");
+    for (min_version, offered, is_accepted) in [
+        (TlsVersion::Tls12, &TLS12, true),
+        (TlsVersion::Tls12, &TLS13, true),
+        (TlsVersion::Tls13, &TLS12, false),
+        (TlsVersion::Tls13, &TLS13, true),
+    ] {
+        let mut roots = RootCertStore::empty();
+        roots.add(pki.ca_der().clone()).expect("root");
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let client = ClientConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[offered])
+            .expect("versions")
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let (near, far) = tokio::io::duplex(65_536);
+        let name = "localhost".try_into().expect("name");
+        let connector = TlsConnector::from(Arc::new(client));
+        let server = acceptor(&pki, min_version);
+        let (_server, client) = tokio::join!(server.accept(far), connector.connect(name, near));
+        assert_eq!(client.is_ok(), is_accepted, "{min_version:?} {offered:?}");
+    }
+}
+
 /// Connects to a server of `pki` with the client certificate `pair`, and returns how the server classifies the client.
 async fn connect(
     pki: &Pki,
     pair: Option<&KeyPairPem>,
     server_name: &'static str,
 ) -> Result<PeerCertificate, String> {
-    let acceptor = TlsAcceptor::from(pki.server_tls_config().expect("configuration"));
+    let acceptor = acceptor(pki, TlsVersion::Tls12);
     let mut roots = RootCertStore::empty();
     roots.add(pki.ca_der().clone()).expect("root");
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -314,7 +346,7 @@ async fn a_running_server_shows_its_renewed_certificate() {
         [read(&node.client), read(&node.serving), kubeconfig]
     };
     // Made once, as the listener's is.
-    let acceptor = TlsAcceptor::from(pki.server_tls_config().expect("configuration"));
+    let acceptor = acceptor(&pki, TlsVersion::Tls12);
     let day = Duration::from_secs(86_400);
     let (start, later) = (SystemTime::now(), SystemTime::now() + day * 260);
     let first = shown(&acceptor, &pki, start).await.expect("trusted");

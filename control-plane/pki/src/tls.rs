@@ -12,10 +12,21 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, DistinguishedName, ServerConfig, SignatureScheme};
 use tls_verify::{ReloadableCaVerifier, RequestClientCert, RequireClientCert, TrustedCas};
 
 use super::{KeyPairPem, PkiError};
+
+/// A version of TLS, as the oldest one that a listener accepts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TlsVersion {
+    /// TLS 1.2.
+    #[default]
+    Tls12,
+    /// TLS 1.3.
+    Tls13,
+}
 
 /// The current certificate, for serving or as a client.
 #[derive(Clone, Debug)]
@@ -80,11 +91,16 @@ fn certified_key(pair: &KeyPairPem) -> Result<CertifiedKey, PkiError> {
 pub(super) fn server_config(
     serving: &LiveCertificate,
     hints: Vec<Vec<u8>>,
+    min_version: TlsVersion,
 ) -> Result<Arc<ServerConfig>, PkiError> {
+    let versions = match min_version {
+        TlsVersion::Tls12 => vec![&TLS13, &TLS12],
+        TlsVersion::Tls13 => vec![&TLS13],
+    };
     let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = RequestClientCert::new(hints.into_iter().map(DistinguishedName::from).collect());
     let mut config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
+        .with_protocol_versions(&versions)?
         .with_client_cert_verifier(Arc::new(verifier))
         .with_cert_resolver(Arc::new(serving.clone()));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];

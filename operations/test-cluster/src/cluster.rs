@@ -232,6 +232,8 @@ fn config(options: &Options, header: &Header, directory: &Path) -> Result<Contro
         node_name: "test-cluster".into(),
         settings: watch::channel(header.settings.clone()).1,
         inflight: options.inflight,
+        request_timeout: api_server::DEFAULT_REQUEST_TIMEOUT,
+        min_tls: pki::TlsVersion::default(),
         tls_sans: Vec::new(),
         audit: options.audit.clone(),
         security: options.security.clone(),

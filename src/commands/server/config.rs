@@ -102,6 +102,8 @@ pub(super) fn control_plane_config(
         local_storage: !args.disable.contains(&Component::LocalStorage),
         autoscaling: args.autoscaling.options(),
         inflight: args.inflight.limits(),
+        request_timeout: args.serving.request_timeout,
+        min_tls: args.serving.tls_min_version,
         node_lifecycle: args.node_loss.node_lifecycle(),
         default_tolerations: args.node_loss.default_tolerations(),
         version: features::current().version().git_version(),

@@ -1,4 +1,4 @@
-//! The deadline of a non-streaming request: one minute, or less if its `timeout` parameter says so.
+//! The deadline of a non-streaming request: the server's request timeout, or less if its `timeout` parameter says so.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/filters/request_deadline.go`.
 
@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use api_machinery::{SignedDuration, Status, parse_duration};
 
-/// How long a request for a resource may take.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// The default of `--request-timeout`, which says how long a request for a resource may take.
+pub const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The deadline of a request that begins now.
+/// The deadline of a request that begins now. Its parameter `timeout` can only shorten `longest`.
 ///
 /// # Errors
 /// 400 where `timeout` is neither empty nor a duration as Go writes it.
-pub(crate) fn of(timeout: &str) -> Result<Instant, Status> {
+pub(crate) fn of(timeout: &str, longest: Duration) -> Result<Instant, Status> {
     let timeout = match timeout {
         "" => SignedDuration::ZERO,
         _ => parse_duration(timeout).map_err(|error| {
@@ -23,9 +23,9 @@ pub(crate) fn of(timeout: &str) -> Result<Instant, Status> {
         })?,
     };
     let timeout = if timeout.is_positive() {
-        REQUEST_TIMEOUT.min(timeout.unsigned_abs())
+        longest.min(timeout.unsigned_abs())
     } else {
-        REQUEST_TIMEOUT
+        longest
     };
     Ok(Instant::now() + timeout)
 }
@@ -57,4 +57,28 @@ pub(crate) async fn within<T>(
 
 fn timed_out() -> Status {
     Status::timeout("request did not complete within the allotted timeout", 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_can_shorten_the_servers_timeout_but_not_extend_it() {
+        for (parameter, longest, expected) in [
+            ("", 300, 300),
+            ("0s", 300, 300),
+            ("2m", 300, 120),
+            ("1h", 300, 300),
+            ("2m", 10, 10),
+        ] {
+            let before = Instant::now();
+            let deadline = of(parameter, Duration::from_secs(longest)).expect("a valid timeout");
+            let start = deadline - Duration::from_secs(expected);
+            assert!(
+                (before..=Instant::now()).contains(&start),
+                "{parameter} {longest}"
+            );
+        }
+    }
 }

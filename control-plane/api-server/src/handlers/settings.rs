@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::time::Duration;
 
 use flow_control::InflightLimits;
 use parking_lot::RwLock;
@@ -12,6 +13,8 @@ use parking_lot::RwLock;
 pub struct Settings {
     /// The limits on concurrent requests.
     pub inflight: InflightLimits,
+    /// The longest time that a request may take, unless it is a stream.
+    pub request_timeout: Duration,
     /// `host:port` under which clients reach this server, for `/api`.
     pub advertise_address: SocketAddr,
     /// The Service range of the primary IP family, as network and prefix length.

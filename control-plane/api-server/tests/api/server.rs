@@ -74,6 +74,7 @@ pub async fn start_over(store: MemoryStore, admission: Plugins) -> Server {
         audit: None,
         settings: Settings {
             inflight: Default::default(),
+            request_timeout: api_server::DEFAULT_REQUEST_TIMEOUT,
             advertise_address: SocketAddr::from(([192, 0, 2, 1], 6443)),
             service_cidr: (IpAddr::V4(Ipv4Addr::new(10, 43, 0, 0)), 16),
             service_ranges: Default::default(),

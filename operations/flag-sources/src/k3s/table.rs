@@ -134,7 +134,8 @@ const API_SERVER: &[Row] = &[
     ("kubelet-preferred-address-types", Needless("a node is reached at its InternalIP, or through its tunnel")),
     ("watch-cache* default-watch-cache-size", Needless("every kind is served from the watch cache")),
     ("encryption-provider-config*", Refused("Secrets are always encrypted with the cluster's own keys; remove it, and give the file to `xebec import`")),
-    ("request-timeout min-request-timeout", Needless("requests time out after 60 s")),
+    ("request-timeout tls-min-version=VersionTLS13", Same),
+    ("min-request-timeout", Needless(TUNING)),
     ("event-ttl", Needless("Events are kept for an hour")),
     ("etcd-healthcheck-timeout etcd-readycheck-timeout etcd-compaction-interval", Needless("the datastore is embedded")),
     ("runtime-config", RuntimeConfig),
@@ -147,7 +148,7 @@ const API_SERVER: &[Row] = &[
 const CONTROLLER_MANAGER: &[Row] = &[
     ("allocate-node-cidrs controllers node-monitor-grace-period terminated-pod-gc-threshold horizontal-pod-autoscaler-* node-cidr-mask-size-*", Same),
     ("node-startup-grace-period node-eviction-rate secondary-node-eviction-rate unhealthy-zone-threshold large-cluster-size-threshold", Same),
-    ("cluster-signing-duration", Same),
+    ("cluster-signing-duration tls-min-version=VersionTLS13", Same),
     ("node-cidr-mask-size", Renamed("node-cidr-mask-size-ipv4")),
     ("secure-port", Renamed("controller-manager-port")),
     ("bind-address", Needless(MASTERS_METRICS)),
@@ -161,6 +162,7 @@ const CONTROLLER_MANAGER: &[Row] = &[
 #[rustfmt::skip]
 const SCHEDULER: &[Row] = &[
     ("config", Renamed("scheduler-config")),
+    ("tls-min-version=VersionTLS13", Same),
     ("secure-port", Renamed("scheduler-port")),
     ("bind-address", Needless(MASTERS_METRICS)),
 ];

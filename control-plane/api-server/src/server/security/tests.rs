@@ -37,12 +37,13 @@ impl Cluster {
         let parts = SecurityParts::new(&pki, config).expect("parts");
         let config = Config {
             listen: Some("127.0.0.1:0".parse().expect("address")),
-            tls: Some(pki.server_tls_config().expect("TLS")),
+            tls: Some(pki.server_tls_config(Default::default()).expect("TLS")),
             kubelet_tls: None,
             encryption_key: None,
             audit: None,
             settings: Settings {
                 inflight: Default::default(),
+                request_timeout: crate::endpoints::deadline::DEFAULT_REQUEST_TIMEOUT,
                 advertise_address: "127.0.0.1:6443".parse().expect("address"),
                 service_cidr: ("10.43.0.0".parse().expect("address"), 16),
                 service_ranges: Default::default(),
