@@ -20,6 +20,7 @@ use rcgen::{
     SubjectPublicKeyInfo,
 };
 use x509_parser::certification_request::X509CertificationRequest;
+use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::FromDer;
 
 use super::request::{ParsedCsr, check, der, read};
@@ -90,8 +91,9 @@ impl Controller for Signing {
                     request.spec.expiration_seconds,
                     self.context.options.signing_duration,
                 );
+                let period = validity(lifetime, now, end_of(authority)?)?;
                 omit_names(&request, &mut parsed);
-                let signed = sign(authority, &der(&request)?, &parsed, usages, lifetime, now);
+                let signed = sign(authority, &der(&request)?, &parsed, usages, period);
                 let certificate = signed.map_err(|error| {
                     Error::Certificate(format!("error auto signing csr: {error}"))
                 })?;
@@ -138,8 +140,7 @@ fn sign(
     request_der: &[u8],
     names: &ParsedCsr,
     usages: &[String],
-    lifetime: Duration,
-    now: Timestamp,
+    (not_before, not_after): (Timestamp, Timestamp),
 ) -> Result<String, rcgen::Error> {
     let key = KeyPair::from_pem(&authority.key_pem)?;
     let issuer = Issuer::from_ca_cert_pem(&authority.certificate_pem, &key)?;
@@ -169,7 +170,6 @@ fn sign(
         }
     }
     let time = |at: Timestamp| -> std::time::SystemTime { at.into() };
-    let (not_before, not_after) = validity(lifetime, now);
     params.not_before = time(not_before).into();
     params.not_after = time(not_after).into();
     let draft = params.signed_by(&public_key, &issuer)?;
@@ -192,16 +192,37 @@ fn alternative_names(parsed: &ParsedCsr) -> Result<Vec<SanType>, rcgen::Error> {
     Ok(all)
 }
 
-fn validity(lifetime: Duration, now: Timestamp) -> (Timestamp, Timestamp) {
-    // A week for a node's certificate, so that a leader whose clock is hours ahead does not lock the node out.
-    let share = SignedDuration::try_from(lifetime / 50).unwrap_or(BACKDATE);
+/// Returns the time at which the CA's certificate expires.
+fn end_of(authority: &SigningAuthority) -> Outcome<Timestamp> {
+    let invalid = || Error::Certificate("the signer's certificate is invalid".into());
+    let (_, block) = parse_x509_pem(authority.certificate_pem.as_bytes()).map_err(|_| invalid())?;
+    let certificate = block.parse_x509().map_err(|_| invalid())?;
+    let second = certificate.validity().not_after.timestamp();
+    // The last day of the year 9999, which stands for no end, is outside the range of timestamps.
+    Ok(Timestamp::from_second(second).unwrap_or(Timestamp::MAX))
+}
+
+/// Returns the start and the end of a certificate, which does not outlive its CA. Fails if the CA has expired.
+fn validity(
+    lifetime: Duration,
+    now: Timestamp,
+    ca_end: Timestamp,
+) -> Outcome<(Timestamp, Timestamp)> {
+    if ca_end <= now {
+        let message = format!("the signer has expired: NotAfter={ca_end}");
+        return Err(Error::Certificate(message));
+    }
+    // A week for a node's certificate, so that a leader whose clock is hours ahead does not lock the node out. The share shrinks with
+    // the CA's remaining time, or a new certificate would be due for renewal at once.
+    let granted = lifetime.min(ca_end.duration_since(now).unsigned_abs());
+    let share = SignedDuration::try_from(granted / 50).unwrap_or(BACKDATE);
     let end = now + SignedDuration::try_from(lifetime).unwrap_or_default();
     let end = if lifetime < SHORT {
         end
     } else {
         end - BACKDATE
     };
-    (now - share.max(BACKDATE), end)
+    Ok((now - share.max(BACKDATE), end.min(ca_end)))
 }
 
 fn pem(certificate: &[u8]) -> String {
@@ -216,7 +237,6 @@ mod tests {
     use super::*;
     use rcgen::{BasicConstraints, CustomExtension, DnType, PublicKeyData};
     use std::collections::BTreeSet;
-    use x509_parser::pem::parse_x509_pem;
 
     fn authority() -> SigningAuthority {
         let key = KeyPair::generate().expect("a key");
@@ -262,8 +282,8 @@ mod tests {
         ]
         .map(|algorithm| KeyPair::generate_for(algorithm).expect("a key"));
         for key in keys.iter().chain(&keys) {
-            let now = Timestamp::UNIX_EPOCH;
-            let pem = sign(&authority, &request(key), &names, &usages, SHORT, now).expect("signed");
+            let period = (Timestamp::UNIX_EPOCH, Timestamp::UNIX_EPOCH + BACKDATE);
+            let pem = sign(&authority, &request(key), &names, &usages, period).expect("signed");
             let (_, block) = parse_x509_pem(pem.as_bytes()).expect("PEM");
             let certificate = block.parse_x509().expect("a certificate");
             assert_eq!(certificate.verify_signature(Some(ca.public_key())), Ok(()));
@@ -287,8 +307,33 @@ mod tests {
             (28_799, (-575, 28_799)),
             (28_800, (-576, 28_500)),
         ] {
-            let (from, to) = validity(Duration::from_secs(seconds), Timestamp::UNIX_EPOCH);
+            let lifetime = Duration::from_secs(seconds);
+            let (from, to) =
+                validity(lifetime, Timestamp::UNIX_EPOCH, Timestamp::MAX).expect("a valid CA");
             assert_eq!((from.as_second(), to.as_second()), expected);
+        }
+    }
+
+    #[test]
+    fn a_certificate_does_not_outlive_its_ca() {
+        let ca_end = end_of(&authority()).expect("a certificate");
+        // The default of rcgen.
+        assert_eq!(ca_end.to_string(), "4096-01-01T00:00:00Z");
+        let year = Duration::from_secs(365 * 24 * 3600);
+        for (left, expected) in [
+            (100_000, Some((-2000, 100_000))),
+            (1, Some((-300, 1))),
+            (0, None),
+            (-1, None),
+        ] {
+            let now = ca_end - SignedDuration::from_secs(left);
+            let offset = |time: Timestamp| time.as_second() - now.as_second();
+            let period = validity(year, now, ca_end).ok();
+            assert_eq!(
+                period.map(|(from, to)| (offset(from), offset(to))),
+                expected,
+                "{left}"
+            );
         }
     }
 
