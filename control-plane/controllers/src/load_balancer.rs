@@ -1,7 +1,8 @@
 //! Assigns addresses to Services of type LoadBalancer: the nodes' own addresses, or one from a pool, which a node then announces.
 //!
-//! Services compete for ports and addresses, so all are reconciled together, under one key. A Service that another controller serves is
-//! left to that controller, and so are all other Services without a class, because two default controllers would overwrite each other.
+//! Services compete for ports and addresses, so all are reconciled together, under one key. The more Services there are, the longer
+//! changes are collected before that, so the work per second is bounded. A Service that another controller serves is left to that
+//! controller, and so are all other Services without a class, because two default controllers would overwrite each other.
 //!
 //! Upstream: `staging/src/k8s.io/cloud-provider/controllers/service`.
 
@@ -14,6 +15,8 @@ mod status;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use api_client::{Change, EventType, Informer, ObjectKey, Patch, is_not_found};
 use async_trait::async_trait;
@@ -26,12 +29,14 @@ use crate::context::{Context, Controller, Queue};
 use crate::error::Outcome;
 use crate::support::Meta;
 use assign::{Assignment, Request, Supply, Unassigned};
-use node_ports::NodePorts;
+use node_ports::{ExternalUsers, NodePorts};
 use status::{Desired, Owner};
 
 const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
 /// The maximum number of times that a Service's addresses are written again after another party has removed them.
 const MAX_REWRITES: u32 = 2;
+/// How long changes are collected, for each Service that a reconciliation decides. It adds up to a second for 5,000 Services.
+const BATCH_PER_SERVICE: Duration = Duration::from_micros(200);
 /// Index: the Services that are, or were, of type LoadBalancer.
 const CONCERNED: &str = "load balancers";
 /// Index: the pods of MetalLB.
@@ -46,8 +51,8 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         context.informer::<Node>(),
         context.informer::<EndpointSlice>(),
     );
-    let queue = queue.clone();
-    let wake = move || queue.add(ObjectKey::new("", "all"));
+    let count = Arc::new(AtomicU32::new(0));
+    let wake = waker(queue.clone(), count.clone());
     let node_ports = NodePorts::start(context, wake.clone());
     let pods = context.informer::<Pod>();
     pods.add_index(METALLB, migration::metallb_pods);
@@ -79,6 +84,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     Arc::new(LoadBalancers {
         context: context.clone(),
         services,
+        count,
         nodes,
         slices,
         pods,
@@ -88,6 +94,14 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         written: Mutex::default(),
         rewrites: Mutex::default(),
     })
+}
+
+/// Returns the function that asks for a reconciliation. `count` is the number of Services that the last one has decided.
+fn waker(queue: Queue, count: Arc<AtomicU32>) -> impl Fn() + Clone + Send + Sync + 'static {
+    move || {
+        let period = BATCH_PER_SERVICE * count.load(Ordering::Relaxed);
+        queue.add_batched(ObjectKey::new("", "all"), period);
+    }
 }
 
 fn is_concerned(service: &Service) -> bool {
@@ -101,6 +115,8 @@ fn revision(service: &Service) -> Option<u64> {
 struct LoadBalancers {
     context: Context,
     services: Informer<Service>,
+    /// The number of Services at the last reconciliation.
+    count: Arc<AtomicU32>,
     nodes: Informer<Node>,
     slices: Informer<EndpointSlice>,
     pods: Informer<Pod>,
@@ -119,6 +135,8 @@ struct LoadBalancers {
 impl Controller for LoadBalancers {
     async fn reconcile(&self, _: &ObjectKey) -> Outcome {
         let services = self.current();
+        let count = u32::try_from(services.len()).unwrap_or(u32::MAX);
+        self.count.store(count, Ordering::Relaxed);
         if services.is_empty() {
             return Ok(());
         }
@@ -149,9 +167,10 @@ impl LoadBalancers {
                 *service = own;
             }
         }
+        let uids: HashSet<&str> = all.iter().map(|service| service.uid()).collect();
         self.rewrites
             .lock()
-            .retain(|uid, _| all.iter().any(|service| service.uid() == uid));
+            .retain(|uid, _| uids.contains(uid.as_str()));
         all.sort_by_cached_key(|service| {
             (
                 service.metadata.creation_timestamp.clone(),
@@ -184,9 +203,10 @@ impl LoadBalancers {
                 (Owner::Us, _) => ours.push(service),
             }
         }
+        let mut external = ExternalUsers::default();
         let requests: Vec<_> = ours
             .iter()
-            .map(|service| self.request(service, &supply))
+            .map(|service| self.request(service, &supply, &mut external))
             .collect();
         let results = assign::assign(&requests, &supply);
         self.warn(&ours, &requests, &results);
@@ -232,7 +252,7 @@ impl LoadBalancers {
         served.first().copied()
     }
 
-    fn request(&self, service: &Service, supply: &Supply) -> Request {
+    fn request(&self, service: &Service, supply: &Supply, external: &mut ExternalUsers) -> Request {
         let mut request = inputs::request(service, &supply.pool, || {
             self.slices_of(service.namespace(), service.name())
         });
@@ -243,7 +263,10 @@ impl LoadBalancers {
             .iter()
             .filter(|port| is_pooled || !request.granted.contains(port));
         request.occupied = new
-            .filter_map(|port| Some((port.clone(), self.node_ports.user(&request, port, supply)?)))
+            .filter_map(|port| {
+                let user = self.node_ports.user(&request, port, supply, external)?;
+                Some((port.clone(), user))
+            })
             .collect();
         request
     }
@@ -433,6 +456,35 @@ impl LoadBalancers {
             }
             Err(status) if is_not_found(&status) => Ok(service.clone()),
             Err(status) => Err(status.into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn constant_changes_cause_no_more_decisions_beside_more_services() {
+        for count in [500, 5000] {
+            let queue = Queue::new();
+            let wake = waker(queue.clone(), Arc::new(AtomicU32::new(count)));
+            let mut decisions = 0;
+            // Ten seconds, with a change every 10 ms.
+            for _ in 0..1000 {
+                wake();
+                while let Some(Some(key)) = queue.next().now_or_never() {
+                    decisions += count;
+                    queue.done(&key);
+                }
+                tokio::time::advance(Duration::from_millis(10)).await;
+            }
+            assert!(
+                (30_000..=50_000).contains(&decisions),
+                "{count}: {decisions}"
+            );
         }
     }
 }

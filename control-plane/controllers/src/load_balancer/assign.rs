@@ -1,6 +1,8 @@
 //! Which LoadBalancer Service gets which addresses. Pure.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::Peekable;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
@@ -91,6 +93,14 @@ impl Place {
         matches!(self, Self::Pool(_))
     }
 
+    /// Returns the pool address, or `None` for a place on the nodes. Places can overlap only if this is the same.
+    fn pool_address(self) -> Option<IpAddr> {
+        match self {
+            Self::Pool(address) => Some(address),
+            Self::AllNodes | Self::Node(_) => None,
+        }
+    }
+
     fn overlaps(self, other: Self) -> bool {
         self == other
             || matches!(
@@ -157,6 +167,7 @@ pub(super) fn assign(requests: &[Request], supply: &Supply) -> Vec<Result<Assign
         held: requests.iter().flat_map(|r| r.current.clone()).collect(),
         pool: BTreeMap::new(),
         ports: BTreeMap::new(),
+        unseen: [false, true].map(|ipv6| RefCell::new(pool_of_family(supply, ipv6))),
     };
     let incumbents = order.iter().filter(|(_, request)| request.is_incumbent());
     let mut results: BTreeMap<_, _> = incumbents
@@ -188,13 +199,29 @@ impl Request {
     }
 }
 
-/// The addresses and ports that earlier requests have taken.
+/// A summary of the Services that have one pool address.
+struct Sharers<'a> {
+    first: &'a Request,
+    has_local_policy: bool,
+    /// Whether all have the selector of the first.
+    has_one_selector: bool,
+}
+
+/// The Services that use each port, with their places.
+type PortUsers<'a> = BTreeMap<&'a Port, Vec<(&'a Request, Place)>>;
+type Addresses<'a> = Peekable<Box<dyn Iterator<Item = IpAddr> + 'a>>;
+
+/// The addresses and ports that earlier requests have taken. No method goes through all earlier requests, because a tenant can create
+/// thousands.
 struct Taken<'a> {
     supply: &'a Supply,
     /// The addresses that are in some Service's status. They become free only after that status has changed.
     held: BTreeSet<IpAddr>,
-    pool: BTreeMap<IpAddr, Vec<&'a Request>>,
-    ports: BTreeMap<&'a Port, Vec<(&'a Request, Place)>>,
+    pool: BTreeMap<IpAddr, Sharers<'a>>,
+    /// The users of ports, by [`Place::pool_address`].
+    ports: BTreeMap<Option<IpAddr>, PortUsers<'a>>,
+    /// For IPv4 and IPv6, the rest of the pool from the last address that was found free. No earlier address can become free.
+    unseen: [RefCell<Addresses<'a>>; 2],
 }
 
 impl<'a> Taken<'a> {
@@ -231,15 +258,21 @@ impl<'a> Taken<'a> {
         mut to: Assignment,
     ) -> Assignment {
         for address in to.addresses.iter().filter(|_| to.place.is_pool()) {
-            self.pool.entry(*address).or_default().push(request);
+            let sharers = self.pool.entry(*address).or_insert(Sharers {
+                first: request,
+                has_local_policy: false,
+                has_one_selector: true,
+            });
+            sharers.has_local_policy |= request.local_nodes.is_some();
+            sharers.has_one_selector &= request.selector == sharers.first.selector;
         }
         for port in ports {
             let conflict = self.conflict(request, port, &to);
             if conflict.is_none() {
-                self.ports
-                    .entry(port)
-                    .or_default()
-                    .extend(to.places().into_iter().map(|place| (request, place)));
+                for place in to.places() {
+                    let users = self.ports.entry(place.pool_address()).or_default();
+                    users.entry(port).or_default().push((request, place));
+                }
             }
             to.ports.insert(port.clone(), conflict);
         }
@@ -253,7 +286,11 @@ impl<'a> Taken<'a> {
     }
 
     fn conflict_at(&self, request: &Request, port: &Port, place: Place) -> Option<Unassigned> {
-        let mut users = self.ports.get(port).into_iter().flatten();
+        let ports = self.ports.get(&place.pool_address());
+        let mut users = ports
+            .and_then(|ports| ports.get(port))
+            .into_iter()
+            .flatten();
         let user = users.find(|(other, at)| {
             at.overlaps(place) && other.families.iter().any(|f| request.families.contains(f))
         });
@@ -369,15 +406,18 @@ impl<'a> Taken<'a> {
     /// Returns whether the Service may use this pool address. One node announces an address, so Services with a local traffic policy can
     /// share it only if they select the same pods.
     fn may_have(&self, request: &Request, address: IpAddr) -> bool {
-        let shares = |other: &&Request| {
-            let is_anywhere = other.local_nodes.is_none() && request.local_nodes.is_none();
-            let has_same_pods = !request.selector.is_empty() && other.selector == request.selector;
-            other.namespace == request.namespace
-                && other.asks_for(address)
+        let shares = |sharers: &Sharers<'_>| {
+            let first = sharers.first;
+            let is_anywhere = !sharers.has_local_policy && request.local_nodes.is_none();
+            let has_same_pods = sharers.has_one_selector
+                && !request.selector.is_empty()
+                && first.selector == request.selector;
+            // The others have joined the first, so they are in its namespace and ask for the address.
+            first.namespace == request.namespace
+                && first.asks_for(address)
                 && (is_anywhere || has_same_pods)
         };
-        !self.supply.in_use.contains(&address)
-            && self.pool.get(&address).into_iter().flatten().all(shares)
+        !self.supply.in_use.contains(&address) && self.pool.get(&address).is_none_or(shares)
     }
 
     fn is_in_pool(&self, address: IpAddr) -> bool {
@@ -392,17 +432,23 @@ impl<'a> Taken<'a> {
     }
 
     fn first_free(&self, ipv6: bool) -> Option<IpAddr> {
-        let ranges = self
-            .supply
-            .pool
-            .iter()
-            .filter(|range| range.start().is_ipv6() == ipv6);
-        let mut all = ranges.flat_map(|range| {
-            std::iter::successors(Some(*range.start()), |address| next(*address))
-                .take_while(|address| address <= range.end())
-        });
-        all.find(|address| self.is_free(*address) && !self.held.contains(address))
+        let is_taken = |address: &IpAddr| !self.is_free(*address) || self.held.contains(address);
+        let mut unseen = self.unseen[usize::from(ipv6)].borrow_mut();
+        while unseen.next_if(is_taken).is_some() {}
+        unseen.peek().copied()
     }
+}
+
+fn pool_of_family(supply: &Supply, ipv6: bool) -> Addresses<'_> {
+    let ranges = supply
+        .pool
+        .iter()
+        .filter(move |range| range.start().is_ipv6() == ipv6);
+    let all: Box<dyn Iterator<Item = IpAddr> + '_> = Box::new(ranges.flat_map(|range| {
+        std::iter::successors(Some(*range.start()), |address| next(*address))
+            .take_while(move |address| address <= range.end())
+    }));
+    all.peekable()
 }
 
 fn next(address: IpAddr) -> Option<IpAddr> {

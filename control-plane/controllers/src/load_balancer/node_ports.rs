@@ -1,5 +1,6 @@
 //! Tracks the other users of ports on the nodes: pods with a `hostPort`, and Services with a `nodePort` or `externalIPs`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api_client::{Change, Informer};
@@ -12,6 +13,14 @@ use crate::support::{Meta, is_terminal};
 
 /// The name of the index, in both the pod and the Service informer, of the ports that an object uses on nodes.
 const INDEX: &str = "ports of nodes";
+
+/// The Services that use one port at their `externalIPs`, by address, and under `None` those at any node's address. Each list has up to
+/// two, of different namespaces, which suffices to find one outside any namespace.
+type ByAddress = BTreeMap<Option<String>, Vec<Arc<Service>>>;
+
+/// A cache for one reconciliation, so that the Services at a port are read once, and not once for each Service that wants the port.
+#[derive(Default)]
+pub(super) struct ExternalUsers(BTreeMap<Port, ByAddress>);
 
 pub(super) struct NodePorts {
     pods: Informer<Pod>,
@@ -45,7 +54,13 @@ impl NodePorts {
     }
 
     /// Describes a pod or Service from which the requesting Service would take the port, if there is one.
-    pub fn user(&self, request: &Request, port: &Port, supply: &Supply) -> Option<String> {
+    pub fn user(
+        &self,
+        request: &Request,
+        port: &Port,
+        supply: &Supply,
+        external: &mut ExternalUsers,
+    ) -> Option<String> {
         if let Some(pod) = self.pods(request, port).first() {
             return Some(format!(
                 "pod {}/{} as a hostPort",
@@ -53,21 +68,13 @@ impl NodePorts {
                 pod.name()
             ));
         }
-        let is_wanted = |text: &String| {
-            if request.requested.is_empty() {
-                text.parse()
-                    .is_ok_and(|ip| supply.nodes.values().any(|node| node.has(&ip)))
-            } else {
-                request.requested.contains(text)
-            }
-        };
-        let mut external = self
-            .services
-            .by_index(INDEX, &external_key(port))
-            .into_iter();
-        if let Some(other) = external.find(|other| {
-            other.namespace() != request.namespace && external_ips(other).iter().any(is_wanted)
-        }) {
+        let users = external.0.entry(port.clone()).or_insert_with(|| {
+            by_address(&self.services.by_index(INDEX, &external_key(port)), supply)
+        });
+        let any_node = request.requested.is_empty().then_some(None::<String>);
+        let wanted = request.requested.iter().cloned().map(Some).chain(any_node);
+        let mut others = wanted.filter_map(|address| users.get(&address)).flatten();
+        if let Some(other) = others.find(|other| other.namespace() != request.namespace) {
             return Some(format!(
                 "Service {}/{} at its externalIPs",
                 other.namespace(),
@@ -83,6 +90,29 @@ impl NodePorts {
             other.name()
         ))
     }
+}
+
+fn by_address(services: &[Arc<Service>], supply: &Supply) -> ByAddress {
+    let is_of_node = |text: &String| {
+        text.parse()
+            .is_ok_and(|ip| supply.nodes.values().any(|node| node.has(&ip)))
+    };
+    let mut all = ByAddress::new();
+    for service in services {
+        let addresses = external_ips(service);
+        let any_node = addresses.iter().any(is_of_node).then_some(None::<String>);
+        for address in addresses.iter().cloned().map(Some).chain(any_node) {
+            let users = all.entry(address).or_default();
+            if users.len() < 2
+                && users
+                    .iter()
+                    .all(|user| user.namespace() != service.namespace())
+            {
+                users.push(service.clone());
+            }
+        }
+    }
+    all
 }
 
 /// Calls `wake` when the keys of an object in an index change.
@@ -157,6 +187,21 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn users_of_an_external_address_are_listed_for_two_namespaces() {
+        let service = |namespace: &str| -> Arc<Service> {
+            let service = json!({"metadata": {"namespace": namespace}, "spec": {"externalIPs": ["192.0.2.1"]}});
+            Arc::new(serde_json::from_value(service).unwrap())
+        };
+        let all = by_address(&["a", "a", "b", "c"].map(service), &Supply::default());
+        let users = all[&Some("192.0.2.1".to_owned())].iter();
+        assert_eq!(
+            Vec::from_iter(users.map(|user| user.namespace())),
+            ["a", "b"]
+        );
+        assert_eq!(all.len(), 1, "no node has the address");
+    }
 
     #[test]
     fn only_sidecars_among_init_containers_keep_a_host_port() {

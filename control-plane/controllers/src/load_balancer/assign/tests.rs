@@ -200,3 +200,17 @@ proptest::proptest! {
         }
     }
 }
+
+/// With a search through all earlier Services for each, this test would take minutes.
+#[test]
+fn thousands_of_services_get_an_address_each_or_share_one() {
+    const COUNT: usize = 20_000;
+    let own = (0..COUNT).map(|_| request("80 dual"));
+    let shared = (1..=COUNT).map(|port| request(&format!("{port} want=10.0.1.1")));
+    let requests: Vec<Request> = own.chain(shared).collect();
+    let results = assign(&requests, &supply(true));
+    let assigned = results.into_iter().map(|result| result.expect("assigned"));
+    let addresses: BTreeSet<IpAddr> = assigned.flat_map(|one| one.addresses).collect();
+    // One address of IPv6 for each of the first kind, and the two free ones of IPv4.
+    assert_eq!(addresses.len(), COUNT + 2);
+}
