@@ -8,6 +8,7 @@
 
 mod assign;
 mod inputs;
+mod metallb;
 mod migration;
 mod node_ports;
 mod status;
@@ -20,7 +21,7 @@ use std::time::Duration;
 
 use api_client::{Change, EventType, Informer, ObjectKey, Patch, is_not_found};
 use async_trait::async_trait;
-use k8s_openapi::api::core::v1::{Node, Pod, Service};
+use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -29,6 +30,7 @@ use crate::context::{Context, Controller, Queue};
 use crate::error::Outcome;
 use crate::support::Meta;
 use assign::{Assignment, Request, Supply, Unassigned};
+use metallb::MetalLb;
 use node_ports::{ExternalUsers, NodePorts};
 use status::{Desired, Owner};
 
@@ -39,8 +41,6 @@ const MAX_REWRITES: u32 = 2;
 const BATCH_PER_SERVICE: Duration = Duration::from_micros(200);
 /// Index: the Services that are, or were, of type LoadBalancer.
 const CONCERNED: &str = "load balancers";
-/// Index: the pods of MetalLB.
-const METALLB: &str = "MetalLB";
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let services = context.informer::<Service>();
@@ -54,9 +54,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let count = Arc::new(AtomicU32::new(0));
     let wake = waker(queue.clone(), count.clone());
     let node_ports = NodePorts::start(context, wake.clone());
-    let pods = context.informer::<Pod>();
-    pods.add_index(METALLB, migration::metallb_pods);
-    pods.on_change(node_ports::on_change(migration::metallb_pods, wake.clone()));
+    let metallb = MetalLb::start(context, wake.clone());
     let on_service = wake.clone();
     services.on_change(move |change| {
         if is_concerned(change.object()) {
@@ -87,7 +85,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         count,
         nodes,
         slices,
-        pods,
+        metallb,
         abandoned: Mutex::default(),
         node_ports,
         warned: Mutex::default(),
@@ -119,7 +117,7 @@ struct LoadBalancers {
     count: Arc<AtomicU32>,
     nodes: Informer<Node>,
     slices: Informer<EndpointSlice>,
-    pods: Informer<Pod>,
+    metallb: MetalLb,
     /// The UIDs of the Services that already got the Event saying that MetalLB is gone.
     abandoned: Mutex<HashSet<String>>,
     node_ports: NodePorts,
@@ -224,8 +222,7 @@ impl LoadBalancers {
         &self,
         services: &'a [Arc<Service>],
     ) -> Option<&'a Arc<Service>> {
-        let is_removed =
-            self.context.options.service_lb && self.pods.by_index(METALLB, "").is_empty();
+        let is_removed = self.context.options.service_lb && !self.metallb.is_running();
         let (abandoned, served): (Vec<_>, Vec<_>) = services
             .iter()
             .filter(|service| {
@@ -242,7 +239,7 @@ impl LoadBalancers {
             .filter(|service| !before.contains(service.uid()))
         {
             let message = format!(
-                "its address is from MetalLB, which has no pod. To have Xebec serve it, run: {}",
+                "its address is from MetalLB, which does not run. To have Xebec serve it, run: {}",
                 status::clear_command(service)
             );
             self.context

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use k8s_openapi::api::core::v1::{Node, Pod, Service};
+use k8s_openapi::api::core::v1::{Node, Service};
 
 use crate::support::Meta;
 
@@ -38,16 +38,6 @@ pub(super) fn requested_addresses(
 /// Whether MetalLB has given the Service its addresses.
 pub(super) fn is_from_metallb(service: &Service) -> bool {
     metallb(service, "ip-allocated-from-pool").is_some()
-}
-
-/// The index function that lists MetalLB's pods under the empty key. It checks image, namespace and pod names, because charts and mirrors
-/// rename them, but hardly all at once.
-pub(super) fn metallb_pods(pod: &Pod) -> Vec<String> {
-    let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
-    let mut names = containers
-        .filter_map(|container| container.image.as_deref())
-        .chain([pod.namespace(), pod.name()]);
-    Vec::from_iter(names.any(|name| name.contains("metallb")).then(String::new))
 }
 
 /// Returns whether the node has the label with which k3s restricts its ServiceLB to selected nodes.

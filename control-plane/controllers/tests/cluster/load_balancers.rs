@@ -2,6 +2,7 @@
 
 use crate::fixture::Cluster;
 use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
 use serde_json::{Value, json};
 
 async fn with_pool(service_lb: bool) -> Cluster {
@@ -102,9 +103,13 @@ async fn a_disabled_load_balancer_controller_releases_its_services() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_status_from_metallb_blocks_other_services_only_while_metallb_has_pods() {
+/// Starts a cluster in which MetalLB runs and serves the Service `old`, so that the Service `new` is left to it.
+async fn with_metallb() -> Cluster {
     let cluster = with_pool(true).await;
+    let binding = json!({"metadata": {"name": "metallb-controller"},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "metallb-controller"},
+        "subjects": [{"kind": "ServiceAccount", "namespace": "default", "name": "default"}]});
+    cluster.create::<ClusterRoleBinding>(binding).await;
     cluster
         .eventually::<k8s_openapi::api::core::v1::ServiceAccount>("default", "default", |_| true)
         .await;
@@ -122,6 +127,23 @@ async fn a_status_from_metallb_blocks_other_services_only_while_metallb_has_pods
     set_ingress(&cluster, "old", json!([{"ip": "192.0.2.2"}])).await;
     create(&cluster, "new", None).await;
     shows(&cluster, "new", "- OtherController 0").await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pod_with_metallbs_image_but_without_its_binding_blocks_no_service() {
+    let cluster = with_metallb().await;
+    let binding = "metallb-controller";
+    cluster
+        .delete::<ClusterRoleBinding>("", binding, None)
+        .await;
+    shows(&cluster, "new", "192.0.2.1 PoolAddress 1").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_status_from_metallb_blocks_other_services_only_while_metallb_has_pods() {
+    let cluster = with_metallb().await;
     cluster.delete::<Pod>("default", "controller", None).await;
     shows(&cluster, "new", "192.0.2.1 PoolAddress 1").await;
     shows(&cluster, "old", "192.0.2.2 - 0").await;
