@@ -8,6 +8,7 @@
 
 mod apply;
 mod columns;
+mod default_class;
 mod discovery;
 mod internal;
 mod intstr;
@@ -43,6 +44,7 @@ pub use component_helpers::{
     DurationError, Quantity, QuantityError, QuantityFormat, Schedule, ScheduleError,
     canonical_quantity, format_duration, is_time_zone, parse_bool, parse_duration, query_bool,
 };
+pub use default_class::{default_class, is_default_storage_class};
 pub use discovery::{
     AGGREGATED_V2, AGGREGATED_V2BETA1, ApiGroup, ApiGroupDiscoveryList, ApiGroupList,
     ApiResourceList, ApiVersions, aggregated_api, aggregated_apis, api_group, api_group_list,

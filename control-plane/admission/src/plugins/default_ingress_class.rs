@@ -5,10 +5,9 @@
 use std::sync::Arc;
 
 use api_client::ObjectReader;
-use api_machinery::{ObjectExt, Status};
+use api_machinery::{ObjectExt, Status, default_class};
 use async_trait::async_trait;
 
-use super::default_storage_class::newest;
 use crate::interfaces::{Admission, Attributes, Operation};
 
 const GROUP: &str = "networking.k8s.io";
@@ -42,7 +41,8 @@ impl Admission for DefaultIngressClass {
             return Ok(());
         }
         let classes = self.reader.list(GROUP, "ingressclasses", None);
-        if let Some(class) = newest(classes, |c| {
+        let classes = classes.iter().map(|class| &**class);
+        if let Some(class) = default_class(classes, |c| {
             c.text(&["metadata", "annotations", DEFAULT_ANNOTATION]) == "true"
         }) {
             ingress["spec"]["ingressClassName"] = class.into();

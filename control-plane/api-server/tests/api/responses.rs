@@ -1,8 +1,9 @@
 //! Tests the guarantees of every response: the same content in every format and size, errors that reach the client, and a panic in one
 //! request that affects no other.
 
+use features::{Features, KubernetesVersion};
 use flate2::read::GzDecoder;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::io::Read;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -205,4 +206,33 @@ async fn json_is_indented_for_people_and_one_line_for_programs() {
             assert_eq!(form, (is_indented, !is_indented), "{path}?{query} {agent}");
         }
     }
+}
+
+/// Returns the names in the Table of three StorageClasses, of which `b` and then `a` were created as the default.
+async fn storage_class_names(version: KubernetesVersion) -> Vec<Value> {
+    const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
+    features::set(Features::of(version));
+    let server = start().await;
+    for (name, is_default) in [("b", "true"), ("a", "true"), ("c", "false")] {
+        let annotations = json!({"storageclass.kubernetes.io/is-default-class": is_default});
+        let class = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",
+            "metadata": {"name": name, "annotations": annotations}, "provisioner": "example.com/p"});
+        server.post(CLASSES, &class).await.expect("create");
+    }
+    let accept = "accept: application/json;as=Table;g=meta.k8s.io;v=v1\r\n";
+    let (head, table) = content(&server, CLASSES, accept).await;
+    let (_, rows) = items(&head, &table);
+    rows.iter().map(|row| row["cells"][0].clone()).collect()
+}
+
+#[tokio::test]
+async fn a_table_marks_only_the_effective_default_storage_class() {
+    let names = storage_class_names(KubernetesVersion::V1_37).await;
+    assert_eq!(names, ["a (default)", "b", "c"]);
+}
+
+#[tokio::test]
+async fn a_table_of_kubernetes_1_36_marks_every_default_storage_class() {
+    let names = storage_class_names(KubernetesVersion::V1_36).await;
+    assert_eq!(names, ["a (default)", "b (default)", "c"]);
 }

@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::cells::{self, NONE, UNSET};
 use super::{AGE, ColumnSet, NAME};
+use crate::default_class::is_default_storage_class;
 use crate::meta::ObjectExt;
 use crate::table::Column;
 
@@ -132,14 +133,7 @@ pub(super) static STORAGE_CLASS: ColumnSet = ColumnSet::new(
         AGE,
     ],
     |class, now| {
-        const DEFAULT: [&str; 2] = [
-            "storageclass.kubernetes.io/is-default-class",
-            "storageclass.beta.kubernetes.io/is-default-class",
-        ];
-        let is_default = DEFAULT
-            .iter()
-            .any(|key| class.annotation(key) == Some("true"));
-        let name = if is_default {
+        let name = if is_default_storage_class(class) {
             format!("{} (default)", class.name())
         } else {
             class.name().to_owned()

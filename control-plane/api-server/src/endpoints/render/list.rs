@@ -2,8 +2,12 @@
 
 use std::sync::Arc;
 
-use api_machinery::{IncludeObject, ListMeta, Status, Timestamp, scan};
+use api_machinery::{
+    IncludeObject, ListMeta, ObjectExt, Status, Timestamp, default_class, is_default_storage_class,
+    scan,
+};
 use bytes::Bytes;
+use features::KubernetesVersion;
 use serde_json::{Value, json};
 
 use super::serializer::Serializer;
@@ -30,6 +34,8 @@ struct Form {
     columns: Columns,
     include: IncludeObject,
     now: Timestamp,
+    /// The only StorageClass whose row keeps the mark `(default)`, if the other rows lose it.
+    only_default: Option<String>,
 }
 
 impl Form {
@@ -54,7 +60,13 @@ impl Form {
             .as_ref()
             .map(|_| self.served(stored.clone()));
         let served = served.as_ref().unwrap_or(&stored);
-        table::row(&self.columns, &stored, served, self.include, self.now)
+        let mut row = table::row(&self.columns, &stored, served, self.include, self.now)?;
+        if let Some(default) = &self.only_default
+            && default != stored.name()
+        {
+            row["cells"][0] = stored.name().into();
+        }
+        Ok(row)
     }
 
     fn served(&self, mut object: Value) -> Value {
@@ -63,6 +75,25 @@ impl Form {
         }
         object
     }
+}
+
+/// Returns the effective default among the listed objects if they are StorageClasses. Since Kubernetes 1.37 a Table marks only that one.
+fn only_default(
+    resource: &Resource,
+    objects: &[Arc<CachedObject>],
+) -> Result<Option<String>, Status> {
+    let kind = &resource.kind;
+    if kind.group != "storage.k8s.io"
+        || kind.kind != "StorageClass"
+        || features::current().version() < KubernetesVersion::V1_37
+    {
+        return Ok(None);
+    }
+    let mut classes: Vec<Value> = Vec::new();
+    for object in objects {
+        classes.push(codec::decode(&object.json())?);
+    }
+    Ok(default_class(&classes, is_default_storage_class).map(str::to_owned))
 }
 
 /// An iterator that renders a list chunk by chunk.
@@ -99,6 +130,10 @@ impl ListPieces {
                 _ => IncludeObject::default(),
             },
             now: Timestamp::now(),
+            only_default: match cx.accepted.shape {
+                Shape::Table(_) => only_default(resource, &objects)?,
+                _ => None,
+            },
         };
         let document = match form.shape {
             Shape::Table(version) => table::empty(&form.columns, meta.clone(), version)?,
