@@ -11,8 +11,9 @@ use std::fmt;
 use api_machinery::{StrictError, any_value, parse_json};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
-use serde_saphyr::Options;
+use serde_saphyr::budget::BudgetBreach;
 use serde_saphyr::options::DuplicateKeyPolicy;
+use serde_saphyr::{Budget, Options};
 
 /// The maximum total size of a document's strings after its aliases are expanded.
 const MAX_TEXT_BYTES: usize = 16 * 1024 * 1024;
@@ -24,6 +25,41 @@ pub enum YamlError {
     Utf8(#[from] std::str::Utf8Error),
     #[error(transparent)]
     Parse(Box<serde_saphyr::Error>),
+    /// The document exceeds a limit of the parser. The text says what it has too much of.
+    #[error("the YAML document has {0}; write it as JSON")]
+    Limit(String),
+}
+
+impl From<serde_saphyr::Error> for YamlError {
+    fn from(error: serde_saphyr::Error) -> Self {
+        match exceeded_limit(&error) {
+            Some(excess) => Self::Limit(excess),
+            None => Self::Parse(Box::new(error)),
+        }
+    }
+}
+
+/// Describes the limit that an error is about, if any. The parser's own message for it is Rust's debug text.
+fn exceeded_limit(error: &serde_saphyr::Error) -> Option<String> {
+    use serde_saphyr::Error as ParseError;
+    let breach = match error {
+        ParseError::WithSnippet { error, .. } | ParseError::AliasError { error, .. } => {
+            return exceeded_limit(error);
+        }
+        ParseError::Budget { breach, .. } => breach,
+        _ => return None,
+    };
+    let budget = Budget::default();
+    Some(match breach {
+        BudgetBreach::Nodes { .. } => format!("more than {} keys and values", budget.max_nodes),
+        BudgetBreach::Depth { .. } => format!("more than {} levels", budget.max_depth),
+        BudgetBreach::Aliases { .. } | BudgetBreach::AliasAnchorRatio { .. } => {
+            "too many aliases".to_owned()
+        }
+        BudgetBreach::Anchors { .. } => "too many anchors".to_owned(),
+        BudgetBreach::MergeKeys { .. } => "too many merge keys".to_owned(),
+        _ => "more content than the parser accepts".to_owned(),
+    })
 }
 
 /// Parses a YAML document into JSON. If a key is duplicated, its last value wins, and the returned `StrictError` names it.
@@ -70,7 +106,7 @@ fn read(text: &str, options: Options) -> Result<Value, YamlError> {
     serde_saphyr::with_deserializer_from_str_with_options(text, options, |document| {
         Builder(&left).deserialize(document)
     })
-    .map_err(|e| YamlError::Parse(Box::new(e)))
+    .map_err(YamlError::from)
 }
 
 /// Serializes a JSON value as a YAML document.
@@ -218,6 +254,21 @@ mod tests {
         ];
         let expect = StrictError::Yaml(lines.map(String::from).into());
         assert_eq!(repeated, Some(expect));
+    }
+
+    #[test]
+    fn an_exceeded_limit_is_described_in_words() {
+        let deep = format!("a: {}{}", "[".repeat(70), "]".repeat(70));
+        for (text, excess) in [
+            (deep, "more than 64 levels"),
+            ("- a\n".repeat(250_001), "more than 250000 keys and values"),
+        ] {
+            let error = parse(text.as_bytes()).expect_err(excess).to_string();
+            assert_eq!(
+                error,
+                format!("the YAML document has {excess}; write it as JSON")
+            );
+        }
     }
 
     #[test]
