@@ -140,6 +140,13 @@ mod tests {
                 false,
                 [true, true],
             ),
+            // The importer gave it a digest name, and then its archive was removed.
+            (
+                "r/removed:1",
+                &["r/removed@sha256:0"],
+                false,
+                [false, false],
+            ),
             ("r/by-hand:1", &[], false, [true, false]),
             ("r/by-hand:1", &[], true, [true, true]),
             ("r/pulled:1", &["r/pulled@sha256:0"], false, [false, false]),

@@ -300,6 +300,18 @@ mod tests {
     }
 
     #[test]
+    fn a_digest_name_replaces_the_tag() {
+        for (name, expected) in [
+            ("r/a:1", Some("r/a@sha256:0")),
+            ("r:5000/a:1", Some("r:5000/a@sha256:0")),
+            ("r:5000/a", None),
+            ("r/a@sha256:0", None),
+        ] {
+            assert_eq!(by_digest(name, "sha256:0").as_deref(), expected, "{name}");
+        }
+    }
+
+    #[test]
     fn only_damaged_archives_get_a_long_retry_backoff() {
         for (last, error, expected) in [
             (None, "unexpected EOF", 4),

@@ -68,7 +68,7 @@ fn import_moves_objects_and_credentials() -> Result<()> {
     let import = format!("$XEBEC import db/saved --data-dir {data}");
     contains(&shell(old, &import)?.stderr, "holds a master already")?;
     let script = format!(
-        "rm -r {data}/server; {import} --dry-run; test ! -e {data}/server; {import}; ! grep -r b3BlbiBzZXNhbWUh {data}"
+        "rm -r {data}/server; {import} --dry-run; test ! -e {data}/server; TZ=Asia/Tokyo {import}; ! grep -r b3BlbiBzZXNhbWUh {data}"
     );
     contains(&shell(old, &script)?.ok()?, "3 objects move")?;
     cluster.spawn()?;
@@ -82,6 +82,9 @@ fn import_moves_objects_and_credentials() -> Result<()> {
     contains(&secret, "b3BlbiBzZXNhbWUh")?;
     contains(&secret, "\"old\"")?;
     contains(&cluster.kubectl()?.run("get --raw /version")?, "v1.36.")?;
+    // The CronJobs of k3s ran in the zone of its machine, and the master has another one.
+    let settings = format!("unset KUBECONFIG; $XEBEC cluster settings --data-dir {data}");
+    contains(&shell(old, &settings)?.ok()?, "Asia/Tokyo")?;
     let taken = cluster.kubectl()?.fail(
         "create service clusterip b --tcp 80 --clusterip 10.43.0.80",
         "",

@@ -190,5 +190,27 @@ fn a_chained_plugin_and_a_server_on_port_53_work_as_on_k3s() -> Result<()> {
     eventually("the plugin runs", WAIT_TIMEOUT, || {
         contains(&kubectl.run("logs later")?, "777")
     })?;
+    ingress_bandwidth_is_limited(&cluster)?;
     cluster.works(true)
+}
+
+/// Checks that a pod's annotation puts a token bucket filter on the node's end of the pod's link.
+fn ingress_bandwidth_is_limited(cluster: &Cluster) -> Result<()> {
+    let (host, kubectl) = (&cluster.node.host, &cluster.kubectl);
+    let probe = "unshare --net tc qdisc add dev lo root tbf rate 1mbit burst 10k latency 1s";
+    if let Err(error) = sh(host, probe) {
+        tests::skip::because(format_args!("the kernel has no tbf: {error}"));
+        return Ok(());
+    }
+    let annotation = "--annotations=kubernetes.io/ingress-bandwidth=10M";
+    kubectl.run(&format!(
+        "run limited {annotation} --image=xebec-example:1 --command -- sleep 9999"
+    ))?;
+    eventually("the pod's link has the rate", WAIT_TIMEOUT, || {
+        let qdiscs = sh(host, "tc qdisc show")?;
+        let mut lines = qdiscs.lines();
+        let filter =
+            lines.find(|line| line.starts_with("qdisc tbf ") && line.contains(" dev veth"));
+        contains(filter.unwrap_or(&qdiscs), " rate 10Mbit ")
+    })
 }
