@@ -54,6 +54,7 @@ impl Cluster {
             audit: None,
             settings: Settings {
                 inflight: Default::default(),
+                request_timeout: api_server::DEFAULT_REQUEST_TIMEOUT,
                 advertise_address: "127.0.0.1:6443".parse().unwrap(),
                 service_cidr: ([10, 43, 0, 0].into(), 16),
                 service_ranges: Default::default(),
