@@ -1,29 +1,59 @@
 #!/usr/bin/env bash
-# fetch-test-data.sh: downloads the files of Kubernetes with which tests compare Xebec, and puts them below $XEBEC_TEST_DATA.
-# Each folder is pinned by the id of its git tree, which is a checksum of the names and contents of its files.
+# fetch-test-data.sh: downloads the files of Kubernetes with which tests compare Xebec, and the CRDs of operators that tests apply, and puts
+# them below $XEBEC_TEST_DATA. Each folder is pinned by the id of its git tree, which is a checksum of the names and contents of its files.
 set -euo pipefail
-data=${XEBEC_TEST_DATA:?name a folder for outside data}/kubernetes
+data=${XEBEC_TEST_DATA:?name a folder for outside data}
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-fetch() { # fetch NAME REPOSITORY TAG_OR_COMMIT FOLDER TREE
-    local clone=$work/$2-$3 found
+check_out() { # check_out OWNER/REPOSITORY TAG_OR_COMMIT FOLDER TREE: sets $folder to the checked-out folder
+    local clone=$work/$1-$2 found
     if [ ! -d "$clone" ]; then
         git init --quiet "$clone"
-        git -C "$clone" remote add origin "https://github.com/kubernetes/$2"
-        git -C "$clone" fetch --quiet --depth 1 --filter blob:none origin "$3:refs/pinned"
+        git -C "$clone" remote add origin "https://github.com/$1"
+        git -C "$clone" fetch --quiet --depth 1 --filter blob:none origin "$2:refs/pinned"
     fi
-    found=$(git -C "$clone" rev-parse "refs/pinned:$4")
-    [ "$found" = "$5" ] || { echo "error: $4 of kubernetes/$2 $3 is the tree $found, but $0 pins $5" >&2; exit 1; }
-    git -C "$clone" sparse-checkout set "$4"
+    found=$(git -C "$clone" rev-parse "refs/pinned:$3")
+    [ "$found" = "$4" ] || { echo "error: $3 of $1 $2 is the tree $found, but $0 pins $4" >&2; exit 1; }
+    git -C "$clone" sparse-checkout set --no-cone "/$3/"
     git -C "$clone" checkout --quiet --detach refs/pinned
-    mkdir -p "$(dirname "$data/$1")"
-    rm -rf "${data:?}/$1"
-    cp -r "$clone/$4" "$data/$1"
-    echo "==> Fetched $data/$1"
+    folder=$clone/$3
+}
+
+fetch() { # fetch NAME REPOSITORY TAG_OR_COMMIT FOLDER TREE: copies a folder of Kubernetes
+    local target=$data/kubernetes/$1
+    check_out "kubernetes/$2" "${@:3}"
+    mkdir -p "$(dirname "$target")"
+    rm -rf "${target:?}"
+    cp -r "$folder" "$target"
+    echo "==> Fetched $target"
+}
+
+fetch_crds() { # fetch_crds NAME PATTERN OWNER/REPOSITORY TAG FOLDER TREE: joins the folder's files that match into one YAML file
+    local target=$data/software/$1.yaml file
+    check_out "${@:3}"
+    mkdir -p "$(dirname "$target")"
+    for file in "$folder"/$2; do
+        printf '\n---\n'
+        cat "$file"
+    done >"$work/joined"
+    mv "$work/joined" "$target"
+    echo "==> Fetched $target"
 }
 
 fetch wire api v0.36.0 testdata/HEAD a4c6a8eda6ce3d2a7d5c1b519e8ce20da4981269
 fetch releases/1.37/wire api 10b39a39bcee995dfe7cd5e8e7b922be5e46f1e2 testdata/HEAD 5cd962cdd97cb555d8f93ff8bc02b3cf55ce2dfc
 fetch discovery kubernetes v1.36.0 api/discovery 55dac7100abbc814fee0ecbf9becfbb64096cd3f
 fetch openapi-v3 kubernetes v1.36.0 api/openapi-spec/v3 7a56b1287391e13a5098aaa59444108b2dc23101
+
+fetch_crds gateway-api 'gateway*.yaml' kubernetes-sigs/gateway-api v1.5.1 config/crd/standard 612fe4243281a028a363ede675f8b49f6188f7b1
+fetch_crds crds/argo-cd '*-crd.yaml' argoproj/argo-cd v3.4.7 manifests/crds e953de9c61d3fbdd5b6b8100d62160f10cb59c87
+fetch_crds crds/cert-manager '*.yaml' cert-manager/cert-manager v1.21.1 deploy/crds 9291754fb81bb96995352a12c8750e41b5b7e416
+fetch_crds crds/cloudnative-pg '*.yaml' cloudnative-pg/cloudnative-pg v1.30.0 config/crd/bases 9cb0067e8489110b3ffdbe94dac3881c6d75a484
+fetch_crds crds/flux-helm '*.yaml' fluxcd/helm-controller v1.5.5 config/crd/bases 708d6f95db841dc104712d7aee5b4951d4e97757
+fetch_crds crds/flux-kustomize '*.yaml' fluxcd/kustomize-controller v1.8.5 config/crd/bases 368d5e40a6a3148b6ce4cd7fa9e4f08bf9208f30
+fetch_crds crds/flux-source '*.yaml' fluxcd/source-controller v1.8.5 config/crd/bases 86f2bb971f90af8d2bd8edc4d6a40b9ca30e3810
+fetch_crds crds/metallb '*.yaml' metallb/metallb v0.16.1 config/crd/bases 6549983648781d14ae78d39a8fb4ec7e27645625
+fetch_crds crds/prometheus-operator '*.yaml' prometheus-operator/prometheus-operator v0.93.0 example/prometheus-operator-crd \
+    dbcb61f0bea4ff702272afc35274827b14676b85
+fetch_crds crds/traefik 'traefik.io_*.yaml' traefik/traefik-helm-chart v41.3.0 traefik/crds a8accbe560890c0e6cadf51412a5163ec481f2f5

@@ -41,8 +41,8 @@ if grep -q ': missing tool: ' "$XEBEC_SKIPPED"; then
     echo "error: scripts/setup.sh or scripts/setup-tests.sh must install every tool that a test needs" >&2
     exit 1
 fi
-if [ -n "${XEBEC_REQUIRE_TEST_DATA-}" ] && grep -Eq ": no (kubernetes|released/$(last_release))/" "$XEBEC_SKIPPED"; then
-    echo "error: tests lacked Kubernetes' files or the last release: run scripts/fetch-test-data.sh and scripts/build-last-release.sh" >&2
+if [ -n "${XEBEC_REQUIRE_TEST_DATA-}" ] && grep -Eq ": no (kubernetes|software|released/$(last_release))/" "$XEBEC_SKIPPED"; then
+    echo "error: tests lacked Kubernetes' files, operators' CRDs or the last release: run scripts/fetch-test-data.sh and scripts/build-last-release.sh" >&2
     exit 1
 fi
 exit $status

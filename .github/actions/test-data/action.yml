@@ -1,5 +1,5 @@
 name: Provide the outside data
-description: Kubernetes' golden files and the last release in ~/test-data. The checkout needs the whole history.
+description: Kubernetes' golden files, operators' CRDs and the last release in ~/test-data. The checkout needs the whole history.
 runs:
   using: composite
   steps:

@@ -36,6 +36,7 @@ fn files() -> Result<Vec<PathBuf>> {
     for entry in std::fs::read_dir(folder)? {
         files.push(entry?.path());
     }
+    ensure!(!files.is_empty(), "software/crds in the test data is empty");
     files.sort();
     Ok(files)
 }
