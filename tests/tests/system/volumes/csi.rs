@@ -63,8 +63,7 @@ fn grow(kubectl: &Kubectl, driver: &mut Driver, claim: &str) -> Result<()> {
     driver.eventually("the volume has grown", || {
         let size = "df -k /data | tail -n 1 | awk \"{print \\$2}\"";
         let size = say(kubectl, claim, size)?;
-        let path =
-            "{.status.capacity.storage} {.status.conditions} {.status.allocatedResourceStatuses}";
+        let path = r#"{.status.capacity.storage} {.status.conditions[?(@.type!="Unused")]} {.status.allocatedResourceStatuses}"#;
         let status = kubectl.run(&format!("get pvc {claim} -o 'jsonpath={path}'"))?;
         ensure!(size.parse::<u64>()? > 300 << 10, "{size}: {status}");
         ensure!(status.trim() == "400Mi", "{status}");
