@@ -23,7 +23,7 @@ pub async fn a_namespace_shows_its_own(
         let paths = [
             ("GET", all.clone()),
             ("GET", format!("{all}?{named}")),
-            ("GET", format!("{all}?resourceVersion=0&limit=500")),
+            ("GET", format!("{all}?resourceVersion=0&limit=5000")),
             ("GET", format!("{all}?watch=1&timeoutSeconds=1")),
             ("GET", format!("{all}?watch=1&timeoutSeconds=1&{named}")),
             (
