@@ -455,7 +455,6 @@ pub(crate) fn options(
         signing_duration: config.signing_duration,
         node_lifecycle: config.node_lifecycle,
         terminated_pod_gc_threshold: config.terminated_pod_gc_threshold,
-        ..Options::default()
     })
 }
 
