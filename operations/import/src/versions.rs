@@ -64,6 +64,10 @@ pub fn built_in(kind: &Kind, stored: &[u8]) -> Result<Value, ConvertError> {
         .map_err(|error| ConvertError::Damaged(error.to_string()))?;
     apply_defaults(schema, id, &mut object);
     validation::strategy_for(&kind.group, &kind.kind).default(&mut object);
+    // The newest schema adds this field, which the source's version may lack.
+    if kind.kind == "CSINode" && object["status"] == json!({}) {
+        object.remove_field(&["status"]);
+    }
     object.remove_field(&["metadata", "selfLink"]);
     object.remove_field(&["metadata", "resourceVersion"]);
     Ok(object)
