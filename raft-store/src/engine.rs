@@ -352,15 +352,8 @@ fn family_options(family: Family, cache: &Cache) -> Options {
     }
     options.set_block_based_table_factory(&table);
     blobs::configure(family, &mut options);
-    // What is young is merged again soon: only what has come further down is worth compressing.
-    // Files of changes move down without a merge, but only between levels of the same compression.
-    let old = DBCompressionType::Lz4;
-    let young = if family == Family::Rev {
-        old
-    } else {
-        DBCompressionType::None
-    };
-    options.set_compression_per_level(&[young, young, old, old, old, old, old]);
+    // On every level. A state of less than 64 MiB has only one level below the flushed files, and each merge rewrites all of it.
+    options.set_compression_type(DBCompressionType::Lz4);
     if matches!(family, Family::Kv | Family::Rev) {
         // Here compaction removes: without this the space would come back only when other rows cause a merge.
         options.add_compact_on_deletion_collector_factory(
