@@ -67,6 +67,8 @@ pub const LOG_SEGMENT_BYTES: u64 = 8 * 1024 * 1024;
 pub const LOG_SHORT_SEGMENT_BYTES: u64 = 1024 * 1024;
 /// The number of bytes of a spare segment that are zero-filled at a time. The log's syncs wait behind each such write.
 pub const LOG_FILL_BYTES: usize = 256 * 1024;
+/// The mean size of the log's writes, in bytes, from which a spare segment is only allocated and not filled with zeros.
+pub(crate) const LOG_LARGE_WRITE_BYTES: u64 = 64 * 1024;
 /// The size in bytes above which the log's write buffer is freed after a large write has grown it.
 pub const LOG_BUFFER_BYTES: usize = 2 * 1024 * 1024;
 /// Decoded log entries kept in memory for apply and replication, bytes.

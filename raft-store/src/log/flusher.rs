@@ -399,6 +399,7 @@ impl Flusher {
 
     fn flush(&mut self, shared: &Shared, batch: &mut Queue) -> io::Result<()> {
         let len = batch.bytes.len() as u64;
+        self.spares.note_write(len);
         let mut appender = self.permit_for(shared, len)?;
         let (number, offset) = (appender.segment.number, appender.end);
         let mut at = 0;

@@ -1,9 +1,10 @@
 //! Prepares the next segment in advance on its own thread, by writing every block once. The first sync of a block that was only
-//! preallocated also makes the file system write, and takes twice as long.
+//! preallocated also makes the file system write, and takes twice as long. Large writes hardly notice that, so while they prevail the blocks
+//! are only allocated.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -16,6 +17,8 @@ pub struct SpareMaker {
     directory: Directory,
     stopping: Arc<AtomicBool>,
     making: Option<JoinHandle<()>>,
+    /// The recent size of the log's writes in bytes, as a mean in which later writes weigh more.
+    write_bytes: u64,
 }
 
 impl SpareMaker {
@@ -24,7 +27,13 @@ impl SpareMaker {
             directory,
             stopping: Arc::default(),
             making: None,
+            write_bytes: 0,
         }
+    }
+
+    /// Records that the log has written `bytes` with one sync.
+    pub fn note_write(&mut self, bytes: u64) {
+        self.write_bytes = (7 * self.write_bytes + bytes) / 8;
     }
 
     /// Starts preparing a spare segment, unless one exists or is being prepared. Returns at once.
@@ -35,9 +44,10 @@ impl SpareMaker {
             return;
         }
         let (directory, stopping) = (self.directory.clone(), self.stopping.clone());
+        let needs_zeros = self.write_bytes < limits::LOG_LARGE_WRITE_BYTES;
         let thread = std::thread::Builder::new().name("log-spare".to_owned());
         let making = thread.spawn(move || {
-            if let Err(error) = directory.make_spare(&stopping) {
+            if let Err(error) = directory.make_spare(needs_zeros, &stopping) {
                 tracing::debug!(%error, "failed to preallocate the next Raft log segment");
             }
         });
@@ -55,7 +65,7 @@ impl Drop for SpareMaker {
 }
 
 impl Directory {
-    fn make_spare(&self, stopping: &AtomicBool) -> io::Result<()> {
+    fn make_spare(&self, needs_zeros: bool, stopping: &AtomicBool) -> io::Result<()> {
         let path = self.path_in_making();
         let mut options = OpenOptions::new();
         let file = options
@@ -63,7 +73,11 @@ impl Directory {
             .create(true)
             .truncate(true)
             .open(&path)?;
-        let made = fill(&file, self.segment_bytes(), stopping);
+        let made = if needs_zeros {
+            fill(&file, self.segment_bytes(), stopping)
+        } else {
+            allocate(&file, self.segment_bytes(), stopping)
+        };
         match made {
             Ok(true) => self.adopt_spare(),
             stopped_or_failed => {
@@ -72,6 +86,16 @@ impl Directory {
             }
         }
     }
+}
+
+/// Allocates the blocks of a new file. Returns whether it finished before `stopping` was set.
+fn allocate(file: &File, len: u64, stopping: &AtomicBool) -> io::Result<bool> {
+    preallocate(file, len)?;
+    if file.metadata()?.blocks() * 512 < len {
+        // This file system reserves space only for what is written.
+        return fill(file, len, stopping);
+    }
+    file.sync_all().map(|()| true)
 }
 
 /// Fills a new file with zeros in small steps. Returns whether it finished before `stopping` was set.
@@ -98,4 +122,25 @@ fn forget_pages(file: &File) {
     use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
     // A hint, and no more.
     let _ = posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spare_reads_as_zeros_whether_or_not_it_was_filled() {
+        const BYTES: u64 = 1 << 20;
+        for write_bytes in [300, 8 * limits::LOG_LARGE_WRITE_BYTES] {
+            let dir = tempfile::tempdir().unwrap();
+            let directory = Directory::open(dir.path().to_owned(), BYTES).unwrap();
+            let mut maker = SpareMaker::new(directory.clone());
+            maker.note_write(write_bytes);
+            maker.wake();
+            maker.making.take().unwrap().join().unwrap();
+            assert!(directory.has_spare().unwrap());
+            assert_eq!(directory.create(1, 0).unwrap().capacity, BYTES);
+            assert!(fs::read(directory.path_of(1)).unwrap() == vec![0; BYTES as usize]);
+        }
+    }
 }
