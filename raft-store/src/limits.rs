@@ -51,6 +51,13 @@ pub const GATHERING_TIME: Duration = Duration::from_micros(150);
 pub const GATHERED_WITHIN: Duration = Duration::from_millis(1);
 /// The base-2 logarithm of the longest backoff, in batches, between attempts to linger when clients do not write again in time.
 pub const GATHERING_PAUSE_LOG2: u32 = 6;
+/// The longest time that a command waits for others to share its sync, whatever its caller allows.
+pub(crate) const LONGEST_DELAY: Duration = Duration::from_secs(1);
+/// The number of waiting commands at which they are proposed. Their callers hold connections and seats meanwhile.
+pub(crate) const DELAYED_COMMANDS: usize = 8;
+/// The number of consecutive commands that waited and stayed alone, after which none waits for [`DELAY_PAUSE`].
+pub(crate) const DELAYS_WITHOUT_GAIN: u32 = 3;
+pub(crate) const DELAY_PAUSE: Duration = Duration::from_secs(30);
 /// The number of commands up to which a sole voter writes its log inline, without a switch to the flusher thread.
 pub const LOG_COMMANDS_FLUSHED_HERE: usize = 256;
 /// The mean sync time up to which a sole voter writes its log inline. With a slower disk the flusher writes, so that the member's thread

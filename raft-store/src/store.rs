@@ -12,6 +12,7 @@ mod bootstrap;
 mod compaction;
 mod corruption;
 mod defragment;
+mod delay;
 mod disk_monitor;
 pub(crate) mod driver;
 mod health;
@@ -33,6 +34,7 @@ mod to_leader;
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
 use futures::future::BoxFuture;
@@ -71,6 +73,8 @@ pub struct Store {
     uses_reserve: bool,
     /// The number of bytes by which this handle's requests may exceed the configured size limit.
     extra_request_bytes: usize,
+    /// How long this handle's writes may wait for others to share their sync.
+    max_delay: Duration,
     /// The version of the auth rows that has authorized the requests of this handle.
     auth_version: u64,
 }
@@ -311,6 +315,15 @@ impl Store {
         }
     }
 
+    /// Returns a handle to the same member whose writes may wait up to `max_delay`, and at most a second, for a later write of this member.
+    /// They then share its sync. As always, a write is acknowledged only once it is durable.
+    pub fn with_max_delay(&self, max_delay: Duration) -> Store {
+        Store {
+            max_delay,
+            ..self.clone()
+        }
+    }
+
     async fn propose(&self, command: Command) -> Result<Outcome, Error> {
         if request_size(&command).saturating_sub(self.extra_request_bytes)
             > self.inner.config.max_request_bytes
@@ -319,7 +332,10 @@ impl Store {
         }
         self.check_space(&command).await?;
         let command = self.with_auth_version(command);
-        self.inner.proposals.propose(command).await
+        self.inner
+            .proposals
+            .propose_within(command, self.max_delay)
+            .await
     }
 
     /// ReadIndex: a revision at least as new as every write acknowledged before the call, applied on this member.

@@ -3,8 +3,10 @@
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/etcd3`.
 
 mod essential;
+mod renewal;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use api_server::{
     Compare, Entry, KeyRange, Op, RangeResult, Revision, Store, StoreError, StoreEvent, StoreWatch,
@@ -50,6 +52,17 @@ impl EmbeddedStore {
     /// to the leader. Revision 0 means the newest one, which only the leader knows.
     fn has_applied(&self, at: Revision) -> bool {
         (1..=*self.applied.borrow()).contains(&at)
+    }
+
+    /// Returns how long the transaction may wait for other writes, if it renews a Lease.
+    fn renewal_delay(&self, txn: &Txn) -> Option<Duration> {
+        let (key, new) = renewal::written_lease(txn)?;
+        let request = store::RangeRequest {
+            range: store::KeyRange::single(key.clone()),
+            ..Default::default()
+        };
+        let stored = self.store.range_serializable(&request).ok()?;
+        renewal::max_delay(&stored.kvs.first()?.value, new)
     }
 }
 
@@ -284,7 +297,10 @@ impl Store for EmbeddedStore {
             }
         }
         if !self.store.is_out_of_space() {
-            return run(&self.store, txn).await;
+            return match self.renewal_delay(&txn) {
+                Some(delay) => run(&self.store.with_max_delay(delay), txn).await,
+                None => run(&self.store, txn).await,
+            };
         }
         if is_essential(&txn) {
             match run(&self.store.with_reserve(), txn.clone()).await {

@@ -68,7 +68,7 @@ impl Driver {
             let target = self.target();
             let pause = match refused {
                 Some((by, until)) if Some(by) == target && until > Instant::now() => Some(until),
-                _ => None,
+                _ => self.proposals.delayed_until(),
             };
             let gathers = gathering
                 .as_mut()

@@ -101,6 +101,7 @@ pub async fn assemble(startup: &Startup) -> Result<Store, DataError> {
         inner: Arc::new(inner),
         uses_reserve: false,
         extra_request_bytes: 0,
+        max_delay: Duration::ZERO,
         auth_version: crate::mvcc::auth::TRUSTED,
     })
 }

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
+use super::delay::{Delays, wait_until};
 use crate::command::{Batch, Command, Origin, Outcome, size_hint};
 use crate::metrics::Metrics;
 use crate::raft::Proposal;
@@ -39,6 +40,7 @@ struct Waiting {
     /// The total size of the queued commands, in bytes.
     bytes: usize,
     closed: bool,
+    delays: Delays,
 }
 
 impl Waiting {
@@ -62,6 +64,8 @@ struct Queued {
 struct Caller {
     response: oneshot::Sender<Reply>,
     since: Instant,
+    /// If set, the command may wait for others until then.
+    delayed_until: Option<Instant>,
     /// If set, the command is valid only under the leader of this term.
     only_term: Option<u64>,
 }
@@ -101,6 +105,20 @@ impl Proposals {
 
     /// Proposes a command like [`Self::propose`]. If `only_term` is set, the command is dropped once another term has begun.
     pub async fn propose_in(&self, command: Command, only_term: Option<u64>) -> Reply {
+        self.enqueue(command, only_term, Duration::ZERO).await
+    }
+
+    /// Proposes a command like [`Self::propose`]. It may first wait up to `max_delay` for other commands to share its log entry.
+    pub async fn propose_within(&self, command: Command, max_delay: Duration) -> Reply {
+        self.enqueue(command, None, max_delay).await
+    }
+
+    async fn enqueue(
+        &self,
+        command: Command,
+        only_term: Option<u64>,
+        max_delay: Duration,
+    ) -> Reply {
         let (sender, response) = oneshot::channel();
         let bytes = size_hint(&command);
         {
@@ -112,9 +130,11 @@ impl Proposals {
                 self.metrics.proposals_refused.inc();
                 return Err(Error::TooManyRequests);
             }
+            let since = Instant::now();
             let caller = Caller {
                 response: sender,
-                since: Instant::now(),
+                since,
+                delayed_until: waiting.delays.deadline(since, max_delay),
                 only_term,
             };
             waiting.commands.push_back(Queued { command, caller });
@@ -167,6 +187,9 @@ impl Proposals {
         if commands.is_empty() {
             return None;
         }
+        if callers[0].delayed_until.is_some() {
+            waiting.delays.note(commands.len(), Instant::now());
+        }
         self.metrics
             .commands_per_entry
             .observe(commands.len() as f64);
@@ -184,6 +207,16 @@ impl Proposals {
             callers,
         });
         Some(proposal)
+    }
+
+    /// Returns the time until which the queued commands wait for others, or `None` if they are due.
+    pub(super) fn delayed_until(&self) -> Option<Instant> {
+        let waiting = self.waiting.lock();
+        let deadlines = waiting
+            .commands
+            .iter()
+            .map(|queued| queued.caller.delayed_until);
+        wait_until(deadlines, Instant::now())
     }
 
     /// Returns the number of queued commands that are not in a batch yet.
@@ -440,6 +473,25 @@ mod tests {
         assert_eq!(proposals.queued(), (0, 0));
         assert_eq!(first.await.unwrap(), Err(Error::Timeout));
         assert_eq!(half.await.unwrap(), Err(Error::Timeout));
+    }
+
+    #[tokio::test]
+    async fn delayed_command_is_due_with_the_next_one_and_keeps_its_place() {
+        let proposals = proposals();
+        let first = Command::LeaseRevoke { id: 7 };
+        let mut delayed = Box::pin(proposals.propose_within(first.clone(), limits::LONGEST_DELAY));
+        assert!(futures::poll!(&mut delayed).is_pending());
+        assert!(
+            proposals.waiting.lock().commands[0]
+                .caller
+                .delayed_until
+                .is_some()
+        );
+        let second = Command::LeaseRevoke { id: 8 };
+        let mut urgent = Box::pin(proposals.propose(second.clone()));
+        assert!(futures::poll!(&mut urgent).is_pending());
+        assert_eq!(proposals.delayed_until(), None);
+        assert_eq!(take(&proposals, 1, 5).await, [first, second]);
     }
 
     #[tokio::test]

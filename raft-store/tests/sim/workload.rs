@@ -144,7 +144,9 @@ impl Client {
             failure: vec![RequestOp::Range(range_request(key, false))],
             ..Default::default()
         };
-        match self.store.txn(request).await {
+        // Some of these wait for other writes, as the renewals of Kubernetes' Leases do.
+        let max_delay = Duration::from_millis(self.count % 3 * 40);
+        match self.store.with_max_delay(max_delay).txn(request).await {
             Ok(response) if response.succeeded => {
                 self.known[at] = response.revision;
                 Seen::Wrote {

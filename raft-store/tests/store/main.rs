@@ -6,6 +6,7 @@
 mod cluster;
 mod corruption;
 mod crash;
+mod delays;
 mod disaster;
 mod full_disk;
 mod harness;

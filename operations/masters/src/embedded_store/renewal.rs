@@ -1,0 +1,70 @@
+//! Recognizes the renewal of a Lease, and decides how long it may wait to share a sync with other writes (ADR 0150). Pure.
+
+use std::time::Duration;
+
+use api_machinery::scan;
+use api_server::{Op, Txn};
+use bytes::Bytes;
+use jiff::Timestamp;
+
+const LEASES: &[u8] = b"/registry/leases/";
+const LONGEST_DELAY: Duration = Duration::from_millis(500);
+/// The delay is at most the Lease's duration divided by this.
+const DELAYS_PER_DURATION: u32 = 30;
+/// The delay is at most the time since the last renewal divided by this, so that a holder can keep its pace.
+const DELAYS_PER_INTERVAL: u32 = 4;
+
+/// Returns the key and the new value, if the transaction writes nothing but one Lease.
+pub fn written_lease(txn: &Txn) -> Option<(&Bytes, &Bytes)> {
+    match txn.then.as_slice() {
+        [Op::Put { key, value, .. }] if key.starts_with(LEASES) => Some((key, value)),
+        _ => None,
+    }
+}
+
+/// Returns how long the update of a Lease from `old` to `new` may wait, or `None` if it changes more of the spec than `renewTime`.
+pub fn max_delay(old: &[u8], new: &[u8]) -> Option<Duration> {
+    let (old, new) = (scan::find(old, &["spec"])?, scan::find(new, &["spec"])?);
+    let others = |spec| scan::members(spec).filter(|(name, _)| *name != b"renewTime");
+    if others(old).ne(others(new)) {
+        return None;
+    }
+    let text = |spec, name| scan::text(scan::find(spec, &[name])?);
+    let renewed = |spec| text(spec, "renewTime")?.parse::<Timestamp>().ok();
+    let interval = Duration::try_from(renewed(new)?.duration_since(renewed(old)?)).ok()?;
+    let duration = Duration::from_secs(text(new, "leaseDurationSeconds")?.parse().ok()?);
+    Some(
+        LONGEST_DELAY
+            .min(duration / DELAYS_PER_DURATION)
+            .min(interval / DELAYS_PER_INTERVAL),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_renewal_waits_and_only_for_a_small_part_of_its_lease() {
+        let lease = |(holder, duration, second): (&str, Option<i64>, &str)| {
+            let time = format!("2030-01-01T00:00:{second}Z");
+            let spec = json!({"holderIdentity": holder, "leaseDurationSeconds": duration, "renewTime": time});
+            json!({"metadata": {"name": "a"}, "spec": spec}).to_string()
+        };
+        for (old, new, millis) in [
+            (("a", Some(15), "10"), ("a", Some(15), "12"), Some(500)),
+            (("a", Some(40), "10"), ("a", Some(40), "20"), Some(500)),
+            (("a", Some(3), "10"), ("a", Some(3), "12"), Some(100)),
+            (("a", Some(15), "10"), ("a", Some(15), "10.2"), Some(50)),
+            (("a", Some(15), "10"), ("b", Some(15), "12"), None),
+            (("a", Some(15), "10"), ("", Some(1), "12"), None),
+            (("a", Some(15), "10"), ("a", Some(15), "08"), None),
+            (("a", None, "10"), ("a", None, "12"), None),
+        ] {
+            let delay = max_delay(lease(old).as_bytes(), lease(new).as_bytes());
+            assert_eq!(delay, millis.map(Duration::from_millis), "{old:?} {new:?}");
+        }
+    }
+}
