@@ -31,7 +31,7 @@ pub(crate) const CRDS: (&str, &str) = ("apiextensions.k8s.io", "customresourcede
 
 /// The fixed weight of an entry, in addition to the size of its object. It bounds the number of entries that a trim leaves, and so the cost
 /// of a scan. Until the next trim, each master can add up to half as many again, if they are of the smallest kind.
-const ENTRY_BYTES: u64 = 4096;
+pub(crate) const ENTRY_BYTES: u64 = 4096;
 const PAGE_ENTRIES: usize = 4000;
 /// The number of entries deleted per transaction. Each takes two operations, which stays within etcd's limit of 128.
 const DELETIONS_PER_TXN: usize = 64;
@@ -60,11 +60,7 @@ pub(crate) struct Entry {
 impl Entry {
     /// Generates a unique key suffix that sorts by time, which keeps new entries together in the store's files.
     pub fn new_suffix(now: Timestamp) -> String {
-        format!(
-            "{:014x}{:016x}",
-            now.as_microsecond(),
-            rand::random::<u64>()
-        )
+        suffix(now.as_microsecond(), rand::random())
     }
 
     /// The namespace to whose history the change belongs; empty for the cluster.
@@ -81,9 +77,7 @@ impl Entry {
     }
 
     fn key(&self) -> Bytes {
-        [PREFIX, CHANGES, self.scope(), "/", &self.suffix]
-            .concat()
-            .into()
+        entry_key(self.scope(), &self.suffix)
     }
 
     fn states_key(&self) -> Bytes {
@@ -91,7 +85,15 @@ impl Entry {
     }
 }
 
-fn states_key(is_secret: bool, suffix: &str) -> Bytes {
+pub(crate) fn suffix(microsecond: i64, random: u64) -> String {
+    format!("{microsecond:014x}{random:016x}")
+}
+
+pub(crate) fn entry_key(scope: &str, suffix: &str) -> Bytes {
+    [PREFIX, CHANGES, scope, "/", suffix].concat().into()
+}
+
+pub(crate) fn states_key(is_secret: bool, suffix: &str) -> Bytes {
     if is_secret {
         [HISTORY_SECRETS_PREFIX, suffix].concat().into()
     } else {
@@ -99,66 +101,15 @@ fn states_key(is_secret: bool, suffix: &str) -> Bytes {
     }
 }
 
-/// The fields of an [`Entry`] that trimming needs. Each trim decodes all entries, so this must stay cheap.
-pub(crate) struct Summary {
-    pub id: u64,
-    pub time: Timestamp,
-    pub weight: u64,
-    is_secret: bool,
-    /// The entry's path within the journal: `NAMESPACE/SUFFIX`.
-    path: Box<str>,
+/// The keys of all entries.
+pub(crate) fn all_entries() -> KeyRange {
+    KeyRange::prefix([PREFIX, CHANGES].concat().as_bytes())
 }
 
-impl Summary {
-    fn decode(stored: &StoreEntry) -> Option<Self> {
-        #[derive(Deserialize)]
-        #[serde(rename_all = "camelCase")]
-        struct EntryFields<'a> {
-            #[serde(borrow)]
-            change: ChangeFields<'a>,
-            states_bytes: u64,
-        }
-        #[derive(Deserialize)]
-        struct ChangeFields<'a> {
-            time: Timestamp,
-            group: &'a str,
-            resource: &'a str,
-        }
-        let EntryFields {
-            change,
-            states_bytes,
-        } = serde_json::from_str(str::from_utf8(&stored.value).ok()?).ok()?;
-        let path = stored.key.get(PREFIX.len() + CHANGES.len()..)?;
-        Some(Self {
-            id: stored.create_revision,
-            time: change.time,
-            weight: ENTRY_BYTES + states_bytes,
-            is_secret: (change.group, change.resource) == SECRETS,
-            path: str::from_utf8(path).ok()?.into(),
-        })
-    }
-
-    pub fn scope(&self) -> &str {
-        self.path.split_once('/').unwrap_or_default().0
-    }
-
-    pub fn keys(&self) -> [Bytes; 2] {
-        let (_, suffix) = self.path.split_once('/').unwrap_or_default();
-        [
-            [PREFIX, CHANGES, &self.path].concat().into(),
-            states_key(self.is_secret, suffix),
-        ]
-    }
-}
-
-/// All entries, in the order of their keys. Each page is read at the newest revision, which is several times faster than an older one.
-pub(crate) async fn summaries(store: &dyn Store) -> Result<Vec<Summary>, Status> {
-    let (mut scan, mut all) = (Scan::new(store, &[]), Vec::new());
-    while let Some(page) = scan.next_stored().await? {
-        all.extend(page.iter().filter_map(Summary::decode));
-        scan.revision = 0;
-    }
-    Ok(all)
+/// Returns the scope and the suffix in an entry's key.
+pub(crate) fn parse_key(key: &[u8]) -> Option<(&str, &str)> {
+    let path = str::from_utf8(key.get(PREFIX.len() + CHANGES.len()..)?).ok()?;
+    path.split_once('/')
 }
 
 /// The keys and values of one change.
@@ -216,7 +167,7 @@ impl<'a> Scan<'a> {
     pub fn new(store: &'a dyn Store, scopes: &[&str]) -> Self {
         let range = |below: &str| KeyRange::prefix(format!("{PREFIX}{CHANGES}{below}").as_bytes());
         let ranges = match scopes {
-            [] => vec![range("")],
+            [] => vec![all_entries()],
             _ => scopes
                 .iter()
                 .map(|scope| range(&format!("{scope}/")))
@@ -247,6 +198,12 @@ impl<'a> Scan<'a> {
             self.ranges.push(KeyRange { start, ..range });
         }
         Ok(Some(page.entries))
+    }
+
+    /// Reads a page at the newest revision, which is several times faster than at that of the first page.
+    pub async fn next_newest(&mut self) -> Result<Option<Vec<StoreEntry>>, Status> {
+        self.revision = 0;
+        self.next_stored().await
     }
 
     pub async fn next_page(&mut self) -> Result<Option<Vec<Entry>>, Status> {
@@ -284,30 +241,5 @@ impl<'a> Scan<'a> {
             count += page.len();
         }
         Ok(count)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-    use proptest::sample::select;
-
-    use super::*;
-
-    proptest! {
-        #[test]
-        fn journal_summary_agrees_with_its_entry(
-            (group, resource) in select(vec![NAMESPACES, SECRETS, CRDS, ("example.com", "secrets")]),
-            namespace in "[a-z-]{0,3}", name in "[a-z-]{1,3}", user in ".*", second in 0..1_i64 << 32, states_bytes in 0..1_u64 << 24,
-        ) {
-            let time = Timestamp::from_second(second).unwrap();
-            let change = Change { group: group.into(), resource: resource.into(), namespace, name, user, time, ..Change::default() };
-            let entry = Entry { change, suffix: Entry::new_suffix(time), states_bytes, ..Entry::default() };
-            let value = serde_json::to_vec(&entry).unwrap().into();
-            let stored = StoreEntry { key: entry.key(), value, create_revision: 7, mod_revision: 8, lease: 0 };
-            let summary = Summary::decode(&stored).unwrap();
-            prop_assert_eq!((summary.id, summary.time, summary.weight, summary.scope()), (7, time, entry.weight(), entry.scope()));
-            prop_assert_eq!(summary.keys(), [entry.key(), entry.states_key()]);
-        }
     }
 }

@@ -1,14 +1,14 @@
 //! history: the journal of changes, and the API behind `xebec history` and `xebec undo` (docs/adr/0122).
 //!
-//! [`History`] is an extension of the API server. It adds its entries to the transaction of each write, and keeps none of them in
-//! memory.
+//! [`History`] is an extension of the API server. It adds its entries to the transaction of each write, and keeps only their sizes
+//! and times in memory.
 //!
 //! | Module | Contents |
 //! |---|---|
 //! | [`api`] | the requests and responses |
 //! | `record` | which writes are recorded |
 //! | `journal`, `states` | keys and values in the store |
-//! | `retention`, `trim` | what is dropped, and when |
+//! | `index`, `retention`, `trim` | what is dropped, and when |
 //! | `caller`, `selection`, `types` | what a request may see, and what it asks for |
 //! | `changes`, `diff` | listing and purging |
 //! | `undo` | planning and running an undo |
@@ -17,6 +17,7 @@ pub mod api;
 mod caller;
 mod changes;
 mod diff;
+mod index;
 mod journal;
 mod record;
 mod retention;

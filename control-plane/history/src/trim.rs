@@ -4,12 +4,11 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use api_machinery::{Status, Timestamp};
-use bytes::Bytes;
+use api_server::from_store;
 use health::{Check, ClockSteps};
 
-use crate::journal::{self, Summary};
-use crate::retention::{Weighed, excess};
-use crate::{History, Pause, Space};
+use crate::index::Index;
+use crate::{History, Pause, Space, journal};
 
 const SPACE_INTERVAL: Duration = Duration::from_secs(5);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
@@ -57,8 +56,9 @@ impl History {
         };
         let distrust = CLOCK_DISTRUST.min(self.limits.age);
         let (mut clock, mut next_expiry) = (ClockSteps::new(), Instant::now() + distrust);
-        let mut trimmed_to = u64::MAX;
+        let (mut trimmed_to, mut index) = (u64::MAX, None);
         loop {
+            self.follow(&mut index).await;
             let left = self.measure_space();
             if left != Space::Enough && !is_off {
                 space.fail(format_args!(
@@ -86,7 +86,7 @@ impl History {
                     .ok()
                     .filter(|_| expires);
                 trimmed_to = u64::MAX;
-                match self.trim(limit, oldest).await {
+                match self.trim(&mut index, limit, oldest).await {
                     Ok(()) if expires => next_expiry = Instant::now() + expiry_interval,
                     // Entries are counted before they are committed, so the next round looks again.
                     Ok(()) if has_grown => {}
@@ -98,26 +98,31 @@ impl History {
         }
     }
 
-    async fn trim(&self, limit: u64, oldest: Option<Timestamp>) -> Result<(), Status> {
+    /// Drops the entries that exceed the size `limit` or are older than `oldest`. It loads the index if there is none.
+    async fn trim(
+        &self,
+        index: &mut Option<Index>,
+        limit: u64,
+        oldest: Option<Timestamp>,
+    ) -> Result<(), Status> {
         let store = self.host().store();
-        let keys = keys_to_delete(&journal::summaries(store).await?, limit, oldest);
+        let mut current = match index.take() {
+            Some(index) => index,
+            None => Index::load(store).await?,
+        };
+        current
+            .follow(store.read_index().await.map_err(from_store)?)
+            .await?;
+        let keys = index.insert(current).keys_to_delete(limit, oldest);
         journal::delete(store, keys).await
     }
-}
 
-/// Returns the keys of the entries that exceed the size `limit` or are older than `oldest`. The entries of one namespace must be adjacent.
-fn keys_to_delete(entries: &[Summary], limit: u64, oldest: Option<Timestamp>) -> Vec<[Bytes; 2]> {
-    let is_expired = |entry: &Summary| oldest.is_some_and(|oldest| entry.time < oldest);
-    let weigh = |namespace: &[Summary]| {
-        let kept = namespace.iter().filter(|entry| !is_expired(entry));
-        kept.map(|entry| Weighed {
-            id: entry.id,
-            bytes: entry.weight,
-        })
-        .collect()
-    };
-    let namespaces = entries.chunk_by(|one, next| one.scope() == next.scope());
-    let dropped = excess(namespaces.map(weigh).collect(), limit);
-    let goes = |entry: &&Summary| is_expired(entry) || dropped.binary_search(&entry.id).is_ok();
-    entries.iter().filter(goes).map(Summary::keys).collect()
+    /// Keeps the index ahead of the store's compaction. An index that has fallen behind it is dropped.
+    async fn follow(&self, index: &mut Option<Index>) {
+        let Some(current) = index else { return };
+        let applied = *self.host().store().applied().borrow();
+        if current.follow(applied).await.is_err() {
+            *index = None;
+        }
+    }
 }

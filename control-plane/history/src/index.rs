@@ -1,0 +1,251 @@
+//! The size and age of every entry, so that a trim need not read the journal. It is loaded once, and then follows the store's watch.
+
+use std::collections::BTreeMap;
+
+use api_machinery::{Status, Timestamp};
+use api_server::{Entry as StoreEntry, Revision, Store, StoreWatch, from_store};
+use bytes::Bytes;
+use serde::Deserialize;
+
+use crate::journal::{self, ENTRY_BYTES, SECRETS, Scan};
+use crate::retention::{Weighed, excess};
+
+pub(crate) struct Index {
+    scopes: BTreeMap<Box<str>, BTreeMap<Suffix, Summary>>,
+    /// It is read only when the index is brought up to date, so a write wakes nobody.
+    watch: Box<dyn StoreWatch>,
+    /// The revision up to which the watch has been read.
+    revision: Revision,
+}
+
+/// The two numbers of [`journal::Entry::new_suffix`], which take a third of the memory of their text.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Suffix {
+    microsecond: i64,
+    random: u64,
+}
+
+impl Suffix {
+    fn parse(text: &str) -> Option<Self> {
+        let (time, random) = text.split_at_checked(text.len().checked_sub(16)?)?;
+        Some(Self {
+            microsecond: u64::from_str_radix(time, 16).ok()? as i64,
+            random: u64::from_str_radix(random, 16).ok()?,
+        })
+    }
+
+    fn text(self) -> String {
+        journal::suffix(self.microsecond, self.random)
+    }
+}
+
+/// The fields of an entry that a trim needs.
+struct Summary {
+    id: u64,
+    states_bytes: u32,
+    is_secret: bool,
+}
+
+impl Summary {
+    fn decode(stored: &StoreEntry) -> Option<Self> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "camelCase")]
+        struct EntryFields<'a> {
+            #[serde(borrow)]
+            change: ChangeFields<'a>,
+            states_bytes: u32,
+        }
+        #[derive(Deserialize)]
+        struct ChangeFields<'a> {
+            group: &'a str,
+            resource: &'a str,
+        }
+        let entry: EntryFields = serde_json::from_str(str::from_utf8(&stored.value).ok()?).ok()?;
+        Some(Self {
+            id: stored.create_revision,
+            states_bytes: entry.states_bytes,
+            is_secret: (entry.change.group, entry.change.resource) == SECRETS,
+        })
+    }
+}
+
+impl Index {
+    /// Reads all entries. The pages are of different revisions until [`Self::follow`] has reached the newest.
+    pub async fn load(store: &dyn Store) -> Result<Self, Status> {
+        let revision = store.read_index().await.map_err(from_store)?;
+        let watch = store.watch(journal::all_entries(), revision + 1).await;
+        let mut index = Self {
+            scopes: BTreeMap::new(),
+            watch: watch.map_err(from_store)?,
+            revision,
+        };
+        let mut scan = Scan::new(store, &[]);
+        while let Some(page) = scan.next_newest().await? {
+            for stored in &page {
+                index.set(&stored.key, Summary::decode(stored));
+            }
+        }
+        Ok(index)
+    }
+
+    /// Applies the changes up to `revision`, which the store has reached. After an error, the index must be loaded again.
+    pub async fn follow(&mut self, revision: Revision) -> Result<(), Status> {
+        while self.revision < revision {
+            let batch = self.watch.next().await.map_err(from_store)?;
+            for event in &batch.events {
+                self.set(&event.key, event.current.as_ref().and_then(Summary::decode));
+            }
+            self.revision = batch.revision;
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
+    fn set(&mut self, key: &[u8], summary: Option<Summary>) {
+        let parsed =
+            journal::parse_key(key).and_then(|(scope, text)| Some((scope, Suffix::parse(text)?)));
+        let Some((scope, suffix)) = parsed else {
+            return;
+        };
+        let entries = self.scopes.entry(scope.into()).or_default();
+        match summary {
+            Some(summary) => entries.insert(suffix, summary),
+            None => entries.remove(&suffix),
+        };
+        if entries.is_empty() {
+            self.scopes.remove(scope);
+        }
+    }
+
+    /// Returns the keys of the entries that exceed the size `limit` or are older than `oldest`.
+    pub fn keys_to_delete(&self, limit: u64, oldest: Option<Timestamp>) -> Vec<[Bytes; 2]> {
+        let oldest = oldest.map_or(i64::MIN, Timestamp::as_microsecond);
+        let is_expired = |suffix: &Suffix| suffix.microsecond < oldest;
+        let weigh = |entries: &BTreeMap<Suffix, Summary>| {
+            let kept = entries.iter().filter(|(suffix, _)| !is_expired(suffix));
+            kept.map(|(_, entry)| Weighed {
+                id: entry.id,
+                bytes: ENTRY_BYTES + u64::from(entry.states_bytes),
+            })
+            .collect()
+        };
+        let dropped = excess(self.scopes.values().map(weigh).collect(), limit);
+        let mut keys = Vec::new();
+        for (scope, entries) in &self.scopes {
+            for (suffix, entry) in entries {
+                if is_expired(suffix) || dropped.binary_search(&entry.id).is_ok() {
+                    let suffix = suffix.text();
+                    keys.push([
+                        journal::entry_key(scope, &suffix),
+                        journal::states_key(entry.is_secret, &suffix),
+                    ]);
+                }
+            }
+        }
+        keys
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api_server::{MemoryStore, Op, Txn};
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::select;
+
+    use super::*;
+    use crate::api::Change;
+    use crate::journal::{CRDS, Entry, NAMESPACES};
+
+    fn time(second: i64) -> Timestamp {
+        Timestamp::from_second(second).unwrap()
+    }
+
+    fn entry() -> impl Strategy<Value = Entry> {
+        let kinds = select(vec![NAMESPACES, SECRETS, CRDS, ("example.com", "secrets")]);
+        (kinds, "[ab]?", "[ab]", ".{0,9}", 0..100_i64, 0..9000_u64).prop_map(
+            |((group, resource), namespace, name, user, second, states_bytes)| Entry {
+                change: Change {
+                    group: group.into(),
+                    resource: resource.into(),
+                    namespace,
+                    name,
+                    user,
+                    time: time(second),
+                    ..Change::default()
+                },
+                suffix: Entry::new_suffix(time(second)),
+                states_bytes,
+                ..Entry::default()
+            },
+        )
+    }
+
+    /// What a trim deletes according to a scan that decodes every entry.
+    async fn by_scan(store: &dyn Store, limit: u64, oldest: Timestamp) -> Vec<[Bytes; 2]> {
+        let all = Scan::new(store, &[]).collect(|_| true).await.unwrap();
+        let mut scopes = BTreeMap::<&str, Vec<Weighed>>::new();
+        for entry in &all {
+            let kept = (entry.change.time >= oldest).then(|| Weighed {
+                id: entry.change.id,
+                bytes: entry.weight(),
+            });
+            scopes.entry(entry.scope()).or_default().extend(kept);
+        }
+        let dropped = excess(scopes.into_values().collect(), limit);
+        let goes =
+            |entry: &&Entry| entry.change.time < oldest || dropped.contains(&entry.change.id);
+        let keys = |entry: &Entry| {
+            let rows = journal::rows(entry, Bytes::from_static(b"states"));
+            [rows[0].0.clone(), rows[1].0.clone()]
+        };
+        let mut keys = Vec::from_iter(all.iter().filter(goes).map(keys));
+        keys.sort();
+        keys
+    }
+
+    async fn record(store: &dyn Store, entry: &Entry) {
+        let put = |(key, value)| Op::Put {
+            key,
+            value,
+            lease: 0,
+        };
+        let then = journal::rows(entry, Bytes::new())
+            .into_iter()
+            .map(put)
+            .collect();
+        store
+            .txn(Txn {
+                then,
+                ..Txn::default()
+            })
+            .await
+            .unwrap();
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+        #[test]
+        fn index_trims_the_same_entries_as_a_scan(rounds in vec((vec(entry(), 0..12), 0..60_000_u64, 0..40_i64), 1..5)) {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            runtime.block_on(async {
+                let (store, mut index) = (MemoryStore::default(), None);
+                for (entries, limit, oldest) in rounds {
+                    for entry in &entries {
+                        record(&store, entry).await;
+                    }
+                    let mut current = match index.take() {
+                        Some(index) => index,
+                        None => Index::load(&store).await.unwrap(),
+                    };
+                    current.follow(store.read_index().await.unwrap()).await.unwrap();
+                    let mut keys = current.keys_to_delete(limit, Some(time(oldest)));
+                    keys.sort();
+                    assert_eq!(keys, by_scan(&store, limit, time(oldest)).await);
+                    journal::delete(&store, keys).await.unwrap();
+                    index = Some(current);
+                }
+            });
+        }
+    }
+}
