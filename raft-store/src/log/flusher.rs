@@ -6,8 +6,9 @@
 //! A failed write or sync ends the process: after a failed `fsync` the content of the disk is unknown, so it is never retried. Only the
 //! creation of a segment is retried, for as long as the disk is full.
 
+mod simulated;
+
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
@@ -15,7 +16,6 @@ use std::time::{Duration, Instant};
 
 use openraft::storage::IOFlushed;
 use parking_lot::{Condvar, Mutex};
-use rand::Rng;
 use tokio::sync::{oneshot, watch};
 
 use super::appender::{Appender, Blocks};
@@ -234,17 +234,6 @@ impl Shared {
             disk.set_syncing(syncing);
         }
     }
-
-    fn stop_simulated(&self) {
-        if let Some(mut flusher) = self.writer.lock().take() {
-            if crate::fault::power_is_lost() {
-                flusher.tear(&mut self.queue.lock())
-            } else {
-                flusher.flush_queued(self)
-            }
-        }
-        self.simulated_wake.notify_one();
-    }
 }
 
 impl Votes for Shared {
@@ -286,7 +275,7 @@ pub fn start(shared: &Arc<Shared>, flusher: Flusher) -> io::Result<Option<JoinHa
     *shared.writer.lock() = Some(flusher);
     let shared = shared.clone();
     if threads::simulated() {
-        tokio::spawn(async move { run_simulated(&shared).await });
+        tokio::spawn(async move { simulated::run(&shared).await });
         return Ok(None);
     }
     let thread = std::thread::Builder::new().name("log-flusher".to_owned());
@@ -295,25 +284,6 @@ pub fn start(shared: &Arc<Shared>, flusher: Flusher) -> io::Result<Option<JoinHa
         ends_the_process("the log's thread", || run(&shared));
     };
     thread.spawn(body).map(Some)
-}
-
-async fn run_simulated(shared: &Shared) {
-    loop {
-        shared.simulated_wake.notified().await;
-        shared.set_syncing(true);
-        threads::wait_for_disk().await;
-        if let Some(disk) = shared.disk.get() {
-            // As the creation of a segment waits, which would block the simulation's only thread.
-            let _ = disk
-                .retry(FOR_LOG, || std::future::ready(threads::simulated_write()))
-                .await;
-        }
-        shared.set_syncing(false);
-        match &mut *shared.writer.lock() {
-            Some(flusher) => flusher.flush_queued(shared),
-            None => return,
-        }
-    }
 }
 
 /// The flusher's thread: runs until told to stop.
@@ -362,39 +332,6 @@ impl Flusher {
         batch.due = false;
         batch.stopping = false;
         self.batch = batch;
-    }
-
-    /// Simulates a loss of power while what is queued was being written: any of its sectors may have reached the disk.
-    fn tear(&mut self, queue: &mut Queue) {
-        let Some(Appender {
-            segment,
-            end: offset,
-            ..
-        }) = &self.active
-        else {
-            return;
-        };
-        let mut at = 0;
-        for queued in &queue.records {
-            let record = &mut queue.bytes[at..at + queued.len];
-            at += finish_header(record, segment.number, *offset);
-        }
-        if offset + at as u64 > segment.capacity {
-            return;
-        }
-        let mut random = rand::rng();
-        let mut from = 0;
-        while from < at {
-            let sector = 512 - (offset + from as u64) as usize % 512;
-            let to = at.min(from + sector);
-            if random.random() {
-                let written = segment
-                    .file
-                    .write_all_at(&queue.bytes[from..to], offset + from as u64);
-                written.expect("a simulated disk takes it");
-            }
-            from = to;
-        }
     }
 
     fn flush(&mut self, shared: &Shared, batch: &mut Queue) -> io::Result<()> {
