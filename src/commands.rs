@@ -5,6 +5,7 @@ mod certificate;
 mod check;
 mod cluster_dns;
 mod completion;
+mod convert_data;
 mod ctr;
 mod envtest;
 mod etcd_client;
@@ -75,6 +76,7 @@ pub fn run(cli: Cli) -> Result<()> {
             runtime()?.block_on(installer::check::report(check::options(&args.role), true))
         }
         Command::Upgrade(args) => runtime()?.block_on(installer::upgrade::run(args.options())),
+        Command::ConvertData(args) => convert_data::run(&args),
         Command::Halt(args) => {
             runtime()?.block_on(installer::halt::run(&args.data_dir, args.purge))
         }

@@ -219,7 +219,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Stops the member or agent on a host, and starts it with the newer program or the older one. Returns its name.
+    /// Stops the member or agent on a host, and starts it with the newer program or the older one. Returns its name. A member's data is
+    /// converted for the older program, as by a rollback.
     pub async fn restart(&mut self, host: usize, newer: bool, limit: Duration) -> Result<String> {
         let stop_limit = match self.members.get(host) {
             Some(master) => stop_limit(self.program(master)).await?,
@@ -228,6 +229,14 @@ impl Cluster {
         let member = self.members.iter_mut().chain(&mut self.agents).nth(host);
         let member = member.context("no such host")?;
         member.stop(stop_limit).await?;
+        if !newer
+            && let Some(program) = self.setting.upgrade_to.as_ref().filter(|_| member.upgraded)
+            && member.has_compact_data()
+        {
+            let mut command = tokio::process::Command::new(program);
+            command.args(["convert-data", "--to=0.4", "--data-dir"]);
+            testbed::output_async(command.arg(member.data())).await?;
+        }
         member.upgraded = newer;
         let name = member.name.clone();
         if let Some(agent) = host.checked_sub(self.members.len()) {

@@ -30,6 +30,8 @@ const OPEN_TIME: Duration = Duration::from_secs(1);
 /// Values of this size are stored in blob files.
 const LARGE_BYTES: u64 = 256 << 10;
 const LARGE_KEYS: u64 = 8;
+/// Values of this size repeat one word, so that the log compresses them.
+const SMALL_BYTES: u64 = 512;
 const SMALL_WRITES: usize = 50;
 
 #[derive(Args, Clone)]
@@ -118,12 +120,13 @@ impl Sweep {
         let large =
             (0..bytes / LARGE_BYTES).map(|at| (format!("large/{}", at % LARGE_KEYS), LARGE_BYTES));
         let first = self.acknowledged.len();
-        let small = (first..first + SMALL_WRITES).map(|at| (format!("small/{at}"), 256));
+        let small = (first..first + SMALL_WRITES).map(|at| (format!("small/{at}"), SMALL_BYTES));
         for (key, bytes) in large.chain(small) {
-            let words = (0..bytes / 8).flat_map(|_| self.random.next_u64().to_le_bytes());
+            let repeats = if bytes == SMALL_BYTES { bytes / 8 } else { 1 };
+            let words = (0..bytes / 8 / repeats).flat_map(|_| self.random.next_u64().to_le_bytes());
             let put = pb::PutRequest {
                 key: key.into(),
-                value: words.collect(),
+                value: Vec::from_iter(words).repeat(repeats as usize).into(),
                 ..Default::default()
             };
             client.put(&put).await?;

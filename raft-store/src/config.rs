@@ -125,6 +125,9 @@ pub struct Options {
     pub recovery_advice: String,
     /// The peer URLs that other members had recently. A member whose state is unreadable reports its own new address to them.
     pub known_peer_urls: Vec<String>,
+    /// How long all members must have run a version that reads the newest data format before an existing directory gets it; by default an
+    /// hour. Version 0.4 then opens the directory only after [`crate::downgrade_data`].
+    pub format_delay: Option<Duration>,
 }
 
 impl Options {

@@ -20,6 +20,8 @@ use crate::mvcc::engine::EngineError;
 
 /// The format of a store that never had users or roles.
 const FORMAT: u32 = 1;
+/// The format that also allows compressed records in the log and references in the state (ADR 0151).
+pub const COMPACT_FORMAT: u32 = 3;
 const IDENTITY: &str = "store.json";
 const IDENTITY_NEW: &str = "store.json.new";
 const LOCK: &str = "LOCK";
@@ -285,6 +287,44 @@ impl DataDir {
         Ok(())
     }
 
+    /// Returns the directory's format, which may have been raised since it was opened.
+    pub fn format(&self) -> u32 {
+        self.current.lock().format
+    }
+
+    pub fn is_compact(&self) -> bool {
+        self.format() == COMPACT_FORMAT
+    }
+
+    /// Durably raises the format to [`COMPACT_FORMAT`]. Log and state stay valid as they are.
+    pub fn make_compact(&self) -> io::Result<()> {
+        let mut current = self.current.lock();
+        let next = Identity {
+            format: COMPACT_FORMAT,
+            ..*current
+        };
+        write_identity(&self.path, &next)?;
+        *current = next;
+        Ok(())
+    }
+
+    /// Lowers the format, and switches to the state in [`DataDir::next_state`] and the log in [`DataDir::next_log`]. Both must be durable,
+    /// and hold nothing that needs [`COMPACT_FORMAT`]. After an error it is unknown which data is current.
+    pub fn adopt_expanded(&self, auth: &AuthRows) -> io::Result<()> {
+        let mut current = self.current.lock();
+        let mut next = *current;
+        next.format = if auth.version > 0 {
+            AUTH_FORMAT
+        } else {
+            FORMAT
+        };
+        next.state_generation += 1;
+        next.log_generation += 1;
+        write_identity(&self.path, &next)?;
+        *current = next;
+        Ok(())
+    }
+
     /// Gives the directory another member's identity, with the state in [`DataDir::next_state`] and the log in [`DataDir::next_log`], both
     /// of which must be durable. Call it while neither is open, and open the directory again afterwards.
     pub fn adopt_identity(self, new: Identity) -> io::Result<()> {
@@ -451,7 +491,7 @@ fn read_identity(path: &Path) -> Result<Option<Identity>, OpenError> {
     let identity = decode_identity(&raw).map_err(|found| OpenError::Format {
         path: path.to_owned(),
         found: found.to_string(),
-        supported: AUTH_FORMAT,
+        supported: COMPACT_FORMAT,
     })?;
     Ok(Some(identity))
 }
@@ -474,7 +514,7 @@ pub fn decode_identity(raw: &[u8]) -> Result<Identity, UnsupportedFormat> {
     let value: serde_json::Value =
         serde_json::from_slice(raw).map_err(UnsupportedFormat::NotJson)?;
     let format = value.get("format").and_then(serde_json::Value::as_u64);
-    if ![FORMAT, AUTH_FORMAT]
+    if ![FORMAT, AUTH_FORMAT, COMPACT_FORMAT]
         .map(|known| Some(u64::from(known)))
         .contains(&format)
     {

@@ -9,6 +9,7 @@ mod blobs;
 mod files;
 #[cfg(test)]
 mod full_disk_test;
+mod references;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -199,12 +200,30 @@ impl Engine {
 
     /// Writes a batch atomically.
     pub fn commit(&self, writes: &WriteSet) -> Result<(), EngineError> {
+        self.write(writes, |_, _| None)
+    }
+
+    /// Writes a batch like [`Self::commit`], but stores each large value only once. The data directory's format must allow that.
+    pub fn commit_with_references(&self, writes: &WriteSet) -> Result<(), EngineError> {
+        self.write(writes, |family, row| {
+            references::in_place_of(family, row, writes)
+        })
+    }
+
+    fn write(
+        &self,
+        writes: &WriteSet,
+        in_place_of: impl Fn(Family, &[u8]) -> Option<Vec<u8>>,
+    ) -> Result<(), EngineError> {
         let mut batch = WriteBatch::default();
         for family in Family::ALL {
             let handle = self.family(family);
             for (key, change) in writes.family(family) {
                 match change {
-                    Some(value) => batch.put_cf(handle, key, value),
+                    Some(value) => {
+                        let reference = in_place_of(family, value);
+                        batch.put_cf(handle, key, reference.as_deref().unwrap_or(value));
+                    }
                     None => batch.delete_cf(handle, key),
                 }
             }
@@ -273,7 +292,7 @@ impl Engine {
     }
 
     /// Bytes on disk, and an estimate of the live bytes among them, each value counted once: that is what etcd's quota
-    /// means. (`current` repeats the values that history has.)
+    /// means. (`current` repeats values that history has.)
     pub fn size(&self) -> (u64, u64) {
         let sum = |families: &[Family], name: &str| self.property(families, name);
         let (memory, files, live) = (
@@ -383,10 +402,40 @@ fn get(
         .db
         .get_pinned_cf_opt(engine.family(family), key, options)
         .map_err(|error| engine.failed(error))?;
-    Ok(found.map(|pinned| Bytes::copy_from_slice(&pinned)))
+    let Some(stored) = found else {
+        return Ok(None);
+    };
+    let resolved = match family {
+        Family::Current => engine.resolve(options, &stored)?,
+        _ => None,
+    };
+    Ok(Some(resolved.map_or_else(
+        || Bytes::copy_from_slice(&stored),
+        Bytes::from,
+    )))
 }
 
+/// Visits whole rows. All `options` must name the same view.
 fn scan(
+    engine: &Engine,
+    options: impl Fn() -> ReadOptions,
+    family: Family,
+    start: &[u8],
+    end: Option<&[u8]>,
+    visit: &mut Visit<'_>,
+) -> Result<(), EngineError> {
+    if family != Family::Current {
+        return scan_stored(engine, options(), family, start, end, visit);
+    }
+    let for_values = options();
+    scan_stored(engine, options(), family, start, end, &mut |key, stored| {
+        let resolved = engine.resolve(&for_values, stored)?;
+        visit(key, resolved.as_deref().unwrap_or(stored))
+    })
+}
+
+/// Visits rows as they are stored, references included.
+fn scan_stored(
     engine: &Engine,
     mut options: ReadOptions,
     family: Family,
@@ -414,6 +463,7 @@ fn scan(
     rows.status().map_err(|error| engine.failed(error))
 }
 
+/// Reads without a snapshot. A row of `current` may take two reads, so only the writer of that family may read it this way.
 impl Read for Engine {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         get(self, &ReadOptions::default(), family, key)
@@ -426,7 +476,7 @@ impl Read for Engine {
         end: Option<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<(), EngineError> {
-        scan(self, ReadOptions::default(), family, start, end, visit)
+        scan(self, ReadOptions::default, family, start, end, visit)
     }
 }
 
@@ -443,9 +493,12 @@ impl Snapshot {
 
     /// Visits all rows of a column family once, without filling the block cache.
     pub fn scan_all(&self, family: Family, visit: &mut Visit<'_>) -> Result<(), EngineError> {
-        let mut options = self.options();
-        options.fill_cache(false);
-        options.set_readahead_size(limits::SCAN_READAHEAD_BYTES);
+        let options = || {
+            let mut options = self.options();
+            options.fill_cache(false);
+            options.set_readahead_size(limits::SCAN_READAHEAD_BYTES);
+            options
+        };
         scan(self.engine(), options, family, &[], None, visit)
     }
 
@@ -470,7 +523,7 @@ impl Read for Snapshot {
     ) -> Result<(), EngineError> {
         scan(
             self.borrow_owner(),
-            self.options(),
+            || self.options(),
             family,
             start,
             end,

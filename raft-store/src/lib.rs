@@ -25,6 +25,9 @@
 //! **Snapshots** (`snapshot`) stream from a pinned view while apply goes on; lagging members and backups share the format. A
 //! received or restored state is built beside the present one and installed by renaming `store.json` (ADR 0012).
 //!
+//! **The format** of log and state is each member's own matter (ADR 0151): messages, snapshots and hashes hold whole values. `raft::format`
+//! raises it, and `restore::convert` lowers it for version 0.4.
+//!
 //! **A full disk** is not replicated (ADR 0062): `disk` holds a reserve, and `store::disk_monitor` transfers leadership.
 //!
 //! **Wrong data** is found at the start (`repair::inspect`), by the leader (`raft::verifier`) and by hashes (`raft::hash_check`).
@@ -80,9 +83,9 @@ pub use mvcc::auth::AuthRows;
 pub use peer::{PeerListener, PeerNetwork, PeerStream, PeerTls, Tcp};
 pub use repair::restart_wanted;
 pub use restore::{
-    Loader, NewCluster, Predecessor, RestoreError, RestoreOptions, StoppedMember,
+    Loader, NewCluster, Predecessor, RestoreError, RestoreOptions, StoppedMember, downgrade_data,
     force_new_cluster, force_new_cluster_accepting_loss, restore, restore_and_advance,
-    restore_with, snapshot_status,
+    restore_with, snapshot_status, upgrade_data,
 };
 pub use snapshot::{SnapshotError, SnapshotStream};
 pub use store::{AutoCompaction, LongRange, ResponsePermit, Store};

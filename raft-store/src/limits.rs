@@ -76,6 +76,11 @@ pub const LOG_SHORT_SEGMENT_BYTES: u64 = 1024 * 1024;
 pub const LOG_FILL_BYTES: usize = 256 * 1024;
 /// The mean size of the log's writes, in bytes, from which a spare segment is only allocated and not filled with zeros.
 pub(crate) const LOG_LARGE_WRITE_BYTES: u64 = 64 * 1024;
+/// The size in bytes of the smallest record of the log that is compressed.
+pub(crate) const LOG_COMPRESSED_FROM_BYTES: usize = 256;
+/// How long all members must have run a version that reads the newest data format before an existing data directory gets it. Until then,
+/// a failed upgrade is rolled back by just starting the older program.
+pub(crate) const FORMAT_DELAY: Duration = Duration::from_secs(3600);
 /// The size in bytes above which the log's write buffer is freed after a large write has grown it.
 pub const LOG_BUFFER_BYTES: usize = 2 * 1024 * 1024;
 /// Decoded log entries kept in memory for apply and replication, bytes.

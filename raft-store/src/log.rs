@@ -1,12 +1,13 @@
 //! The Raft log on disk: append-only segments, one flusher thread, and one `fdatasync` for all pending writes (group commit).
 //!
-//! `record` is the format, `segment` manages the files, `spare` preallocates them, `appender` writes to the last one, `recover` reads the
+//! `record` and `compression` are the format, `segment` manages the files, `spare` preallocates them, `appender` writes to the last one, `recover` reads the
 //! log at a start, `flusher` is the only writer, and `storage` is the interface to openraft. This module must not know what the entries
 //! mean.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/wal`.
 
 mod appender;
+mod compression;
 pub mod entry;
 mod flusher;
 mod fuzzing;
@@ -17,6 +18,7 @@ mod record;
 mod recover;
 #[cfg(test)]
 mod recover_test;
+mod rewrite;
 mod segment;
 mod spare;
 mod state;

@@ -20,6 +20,7 @@ pub mod range;
 mod range_test;
 pub mod read_budget;
 pub mod record;
+pub mod reference;
 pub mod rows;
 pub mod txn;
 pub mod validate;

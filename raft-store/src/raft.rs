@@ -10,6 +10,7 @@ mod commit_notice;
 mod divergence;
 mod election;
 mod failover;
+mod format;
 mod hash_check;
 mod integrity;
 mod maintenance;
@@ -36,6 +37,7 @@ mod witness;
 
 pub use candidacy::Votes;
 pub use divergence::Finding;
+pub use format::FormatUpgrade;
 pub use integrity::Integrity;
 pub use maintenance::attributes;
 pub use membership::{Change, Facts, check_urls, is_witness, list as list_members};

@@ -238,10 +238,9 @@ impl Repairs {
         }
         self.data_dir.mark_joined()?;
         // With an identity, the old data is a data directory that can be opened.
-        self.data_dir.write(
-            &aside.join("store.json"),
-            &self.data_dir.identity.without_generations(),
-        )?;
+        let mut identity = self.data_dir.identity.without_generations();
+        identity.format = self.data_dir.format();
+        self.data_dir.write(&aside.join("store.json"), &identity)?;
         for (from, to) in [
             (self.data_dir.log(), aside.join("log")),
             (self.data_dir.state(), aside.join("state")),

@@ -16,7 +16,7 @@ const GROUPS: [(&str, &str); 6] = [
     ),
     (
         "Maintain",
-        "undo member snapshot cluster certificate secrets-encrypt halt",
+        "undo member snapshot cluster certificate secrets-encrypt convert-data halt",
     ),
     ("Run in the foreground", "server agent witness store"),
     ("Test", "run envtest"),
@@ -45,6 +45,7 @@ xebec check agent --server https://192.0.2.11:6443 --token TOKEN
 xebec check witness --join https://192.0.2.11:6443 --token TOKEN
 xebec uninstall
 xebec upgrade ./xebec
+xebec convert-data --to 0.4
 xebec server --data-dir /srv/xebec --tls-san cluster.example.com
 xebec server --join https://192.0.2.11:6443 --token TOKEN
 xebec agent --server https://192.0.2.11:6443 --token TOKEN

@@ -39,6 +39,14 @@ impl Member {
         self.folder.join("data").join(&self.name)
     }
 
+    /// Returns whether the member has a datastore in the format that version 0.4 cannot read.
+    pub fn has_compact_data(&self) -> bool {
+        ["server/store", "witness/store", ""].iter().any(|store| {
+            let identity = std::fs::read_to_string(self.data().join(store).join("store.json"));
+            identity.is_ok_and(|identity| identity.contains(r#""format": 3"#))
+        })
+    }
+
     /// The disk of its data, which is mounted only where a fault needs it.
     pub fn disk(&self) -> Disk {
         Disk::of(&self.folder)

@@ -65,6 +65,12 @@ pub fn check_step(from: &Version, to: &Version) -> Result<(), SkippedVersion> {
     })
 }
 
+/// Returns the value of `xebec convert-data --to` if a member's data must be converted before version `to` replaces version `from`.
+pub fn conversion(from: &Version, to: &Version) -> Option<&'static str> {
+    let is_compact = |version: &Version| (version.major, version.minor) >= (0, 5);
+    (is_compact(from) && !is_compact(to)).then_some("0.4")
+}
+
 /// A data format in the store that masters older than a certain version cannot read.
 pub struct Format {
     pub since: Version,
@@ -121,6 +127,20 @@ mod tests {
         ] {
             let checked = check_data(&last.parse().unwrap(), &to.parse().unwrap());
             assert_eq!(checked.is_ok(), opens, "{last} in {to}");
+        }
+    }
+
+    #[test]
+    fn only_a_rollback_to_0_4_converts_data() {
+        for (from, to, expected) in [
+            ("0.5.0", "0.4.0", Some("0.4")),
+            ("0.5.0-rc.1", "0.4.2", Some("0.4")),
+            ("0.5.1", "0.5.0", None),
+            ("0.4.0", "0.5.0", None),
+            ("0.4.0", "0.3.0", None),
+        ] {
+            let found = conversion(&from.parse().unwrap(), &to.parse().unwrap());
+            assert_eq!(found, expected, "{from} to {to}");
         }
     }
 

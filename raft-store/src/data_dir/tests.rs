@@ -58,10 +58,10 @@ fn identity_is_kept_and_checked() {
         open(path, Some(9)).unwrap_err(),
         format!("the data directory {shown} belongs to cluster 7, not 9")
     );
-    fs::write(path.join(IDENTITY), r#"{"format":3,"new":"field"}"#).unwrap();
+    fs::write(path.join(IDENTITY), r#"{"format":4,"new":"field"}"#).unwrap();
     assert_eq!(
         open(path, None).unwrap_err(),
-        format!("the data directory {shown} has format 3, this program reads format 2")
+        format!("the data directory {shown} has format 4, this program reads format 3")
     );
     fs::write(path.join("photo.jpg"), "").unwrap();
     assert_eq!(

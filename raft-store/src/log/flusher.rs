@@ -9,7 +9,7 @@
 mod simulated;
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::appender::{Appender, Blocks};
 use super::head::set_head;
-use super::record::{Record, finish_header};
+use super::record::{Record, compress, finish_header};
 use super::segment::{Directory, Segment};
 use super::spare::SpareMaker;
 use super::state::{Position, State};
@@ -44,8 +44,24 @@ pub struct Queue {
     stopping: bool,
 }
 
+impl Queue {
+    /// Compresses the records, with `buffer` as working memory.
+    fn compress(&mut self, buffer: &mut Vec<u8>) {
+        let mut at = 0;
+        for queued in &mut self.records {
+            queued.len = compress(&self.bytes[at..at + queued.plain_len], buffer);
+            at += queued.plain_len;
+        }
+        std::mem::swap(&mut self.bytes, buffer);
+        buffer.clear();
+        buffer.shrink_to(limits::MAX_BYTES_PER_ENTRY);
+    }
+}
+
 struct Queued {
     len: usize,
+    /// The record's length before it was compressed.
+    plain_len: usize,
     effect: Effect,
 }
 
@@ -86,6 +102,8 @@ pub struct Shared {
     pub(super) writer: Mutex<Option<Flusher>>,
     /// The newest commit index that this process has synced.
     pub(super) durable_commit: AtomicU64,
+    /// Whether records are compressed, which the data directory's format must allow.
+    pub(super) compresses: AtomicBool,
     member: u64,
     /// The newest vote on the disk.
     written_vote: watch::Sender<Option<Vote>>,
@@ -116,6 +134,7 @@ impl Shared {
             simulated_wake: tokio::sync::Notify::new(),
             writer: Mutex::new(None),
             durable_commit: AtomicU64::new(0),
+            compresses: AtomicBool::new(false),
             member,
             checkpoint_due,
             disk: OnceLock::new(),
@@ -175,7 +194,11 @@ impl Shared {
                 }
                 Record::Opened { .. } | Record::Closed => Effect::None,
             };
-            queue.records.push(Queued { len, effect });
+            queue.records.push(Queued {
+                len,
+                plain_len: len,
+                effect,
+            });
         }
     }
 
@@ -263,6 +286,10 @@ pub struct Flusher {
     pub cut_short: Option<u64>,
     /// The records that are being written. The allocation is reused.
     pub batch: Queue,
+    /// Working memory for compression.
+    pub buffer: Vec<u8>,
+    /// The bytes that have been passed to compression since the log's size was last checked.
+    pub unchecked_bytes: u64,
     /// The newest commit position that has been written. A queued one does not count, because it may be torn together with the entries that
     /// it commits.
     pub committed: Option<LogId>,
@@ -310,20 +337,25 @@ fn run(shared: &Shared) {
 impl Flusher {
     /// Writes what is queued now, and notifies its waiters.
     fn flush_queued(&mut self, shared: &Shared) {
+        if let Err(error) = self.try_flush_queued(shared) {
+            end_after_write("writing the Raft log", &error);
+        }
+    }
+
+    /// Works like [`Self::flush_queued`], but returns an error. The log must not be used after that.
+    pub(super) fn try_flush_queued(&mut self, shared: &Shared) -> io::Result<()> {
         let mut batch = std::mem::take(&mut self.batch);
         {
             let mut queue = shared.queue.lock();
             if queue.bytes.is_empty() {
                 self.batch = batch;
-                return;
+                return Ok(());
             }
             std::mem::swap(&mut *queue, &mut batch);
             queue.stopping = batch.stopping;
         }
         shared.set_syncing(true);
-        if let Err(error) = self.flush(shared, &mut batch) {
-            end_after_write("writing the Raft log", &error);
-        }
+        self.flush(shared, &mut batch)?;
         shared.set_syncing(false);
         batch.waiters.drain(..).for_each(Waiter::complete);
         batch.records.clear();
@@ -332,9 +364,31 @@ impl Flusher {
         batch.due = false;
         batch.stopping = false;
         self.batch = batch;
+        Ok(())
+    }
+
+    fn compress(&mut self, shared: &Shared, batch: &mut Queue) {
+        if shared.compresses.load(Ordering::SeqCst) {
+            self.unchecked_bytes += batch.bytes.len() as u64;
+            batch.compress(&mut self.buffer);
+        }
+    }
+
+    /// Requests a checkpoint when a log without compression would need one, so that a start has no more to decode.
+    fn check_size(&mut self, shared: &Shared, state: &State) {
+        let segment_bytes = self.directory.segment_bytes();
+        if self.unchecked_bytes < segment_bytes {
+            return;
+        }
+        self.unchecked_bytes = 0;
+        let limit = limits::LOG_SEGMENTS_PER_CHECKPOINT as u64 * segment_bytes;
+        if state.last_before_bytes(limit).is_some() {
+            shared.checkpoint_due.notify_one();
+        }
     }
 
     fn flush(&mut self, shared: &Shared, batch: &mut Queue) -> io::Result<()> {
+        self.compress(shared, batch);
         let len = batch.bytes.len() as u64;
         self.spares.note_write(len);
         let mut appender = self.permit_for(shared, len)?;
@@ -381,6 +435,7 @@ impl Flusher {
                         segment,
                         offset: at as u32,
                         len: queued.len as u32,
+                        plain_len: queued.plain_len as u32,
                     };
                     state.written(index, position);
                 }
@@ -399,6 +454,7 @@ impl Flusher {
             state.purge(purged);
         }
         state.evict();
+        self.check_size(shared, &state);
         let oldest = state.oldest_segment().unwrap_or(segment);
         drop(state);
         if purged {

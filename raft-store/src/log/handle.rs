@@ -76,6 +76,11 @@ impl LogHandle {
         durable.await.is_ok()
     }
 
+    /// Compresses records from now on. The data directory must durably have a format that allows it.
+    pub fn compress(&self) {
+        self.shared.compresses.store(true, Ordering::SeqCst);
+    }
+
     /// The damage that a read has met.
     pub fn damage(&self) -> Option<&Damage> {
         self.shared.damage.get()

@@ -6,9 +6,10 @@
 
 use bytes::Bytes;
 
-use super::entry;
+use super::{compression, entry};
 use crate::codec::{DecodeError, Reader, put_u64};
 use crate::command::Batch;
+use crate::limits;
 use crate::raft::{Entry, LogId, Payload, Vote};
 
 pub const HEADER: usize = 24;
@@ -16,6 +17,8 @@ const ALIGN: usize = 8;
 /// The magic number at the start of each record, which is also the format version of the framing.
 const MAGIC: u32 = 0x3152_4c58;
 const FORMAT: u8 = 1;
+/// The format of a record whose payload is compressed. Version 0.4 cannot read it.
+const COMPRESSED: u8 = 2;
 
 /// The content of a log record.
 #[derive(Clone, Debug, PartialEq)]
@@ -69,25 +72,15 @@ impl Record {
             }
             Record::Closed => 7,
         };
-        let payload = out.len() - start - HEADER;
-        let header = &mut out[start..start + HEADER];
-        header[..4].copy_from_slice(&MAGIC.to_le_bytes());
-        header[8..12].copy_from_slice(
-            &u32::try_from(payload)
-                .expect("records are below 4 GiB")
-                .to_le_bytes(),
-        );
-        header[12] = kind;
-        header[13] = FORMAT;
-        out.resize(start + padded(payload), 0);
-        out.len() - start
+        frame(out, start, kind, FORMAT)
     }
 
     fn decode(kind: u8, format: u8, payload: Bytes) -> Result<Self, DecodeError> {
-        if format != FORMAT {
-            return Err(DecodeError("unknown record format"));
-        }
-        let mut reader = Reader::new(payload);
+        let mut reader = Reader::new(match format {
+            FORMAT => payload,
+            COMPRESSED => compression::decompress(&payload)?,
+            _ => return Err(DecodeError("unknown record format")),
+        });
         Ok(match kind {
             1 => Record::Opened {
                 member: reader.u64()?,
@@ -109,13 +102,46 @@ impl Record {
     }
 }
 
+/// Begins the header of the last record in `out`, which is at `start`, and pads the record; returns its padded length.
+fn frame(out: &mut Vec<u8>, start: usize, kind: u8, format: u8) -> usize {
+    let payload = out.len() - start - HEADER;
+    let header = &mut out[start..start + HEADER];
+    header[..4].copy_from_slice(&MAGIC.to_le_bytes());
+    header[8..12].copy_from_slice(
+        &u32::try_from(payload)
+            .expect("records are below 4 GiB")
+            .to_le_bytes(),
+    );
+    header[12] = kind;
+    header[13] = format;
+    out.resize(start + padded(payload), 0);
+    out.len() - start
+}
+
+/// Appends a record of [`Record::encode`] to `out`, compressed if that pays; returns its padded length there.
+pub fn compress(record: &[u8], out: &mut Vec<u8>) -> usize {
+    let (start, payload) = (out.len(), payload_len(record));
+    out.extend_from_slice(&record[..HEADER]);
+    if payload >= limits::LOG_COMPRESSED_FROM_BYTES
+        && compression::compress(&record[HEADER..HEADER + payload], out)
+    {
+        return frame(out, start, record[12], COMPRESSED);
+    }
+    out.extend_from_slice(&record[HEADER..]);
+    record.len()
+}
+
+fn payload_len(record: &[u8]) -> usize {
+    u32::from_le_bytes(record[8..12].try_into().expect("four bytes")) as usize
+}
+
 fn padded(payload: usize) -> usize {
     (HEADER + payload).next_multiple_of(ALIGN)
 }
 
 /// Completes the header of the record at the start of `record`; returns the record's padded length.
 pub fn finish_header(record: &mut [u8], segment: u64, synced: u64) -> usize {
-    let payload = u32::from_le_bytes(record[8..12].try_into().expect("four bytes")) as usize;
+    let payload = payload_len(record);
     record[16..24].copy_from_slice(&synced.to_le_bytes());
     let sum = checksum(&record[8..HEADER + payload], segment);
     record[4..8].copy_from_slice(&sum.to_le_bytes());
@@ -161,6 +187,16 @@ impl Framed {
         })
     }
 
+    /// Returns the length that the record has without compression.
+    pub fn plain_len(&self) -> usize {
+        match self.format {
+            COMPRESSED => {
+                compression::split(&self.payload).map_or(self.len, |(len, _)| padded(len))
+            }
+            _ => self.len,
+        }
+    }
+
     pub fn decode(self) -> Result<Record, DecodeError> {
         Record::decode(self.kind, self.format, self.payload)
     }
@@ -191,10 +227,11 @@ pub fn is_record(magic: [u8; 4]) -> bool {
 /// Decodes arbitrary bytes as the payload of each kind of record, and as a framed record. Returns whether any decoding succeeded.
 pub fn decode_foreign(data: &Bytes) -> bool {
     let mut taken = false;
-    for kind in 0..9 {
-        if let Ok(record) = Record::decode(kind, FORMAT, data.clone()) {
-            let mut out = Vec::new();
-            record.encode(&mut out);
+    for (kind, format) in (0..9).flat_map(|kind| [(kind, FORMAT), (kind, COMPRESSED)]) {
+        if let Ok(record) = Record::decode(kind, format, data.clone()) {
+            let (mut plain, mut out) = (Vec::new(), Vec::new());
+            record.encode(&mut plain);
+            compress(&plain, &mut out);
             finish_header(&mut out, 1, 0);
             let framed = Framed::at(&out.into(), 0, 1).expect("it was just sealed");
             assert_eq!(framed.decode().as_ref(), Ok(&record));

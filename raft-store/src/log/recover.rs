@@ -148,20 +148,20 @@ impl Scan<'_> {
     /// Reads records until one is invalid. Returns whether the segment ended with its closing record.
     fn run(&mut self) -> Result<bool, OpenError> {
         while let Some(framed) = Framed::at(&self.bytes, self.offset, self.number) {
-            let len = framed.len;
+            let (len, plain_len) = (framed.len, framed.plain_len());
             let record = framed
                 .decode()
                 .map_err(|error| self.corrupt(&error.to_string()))?;
             if record == Record::Closed {
                 return Ok(true);
             }
-            self.take(record, len)?;
+            self.take(record, len, plain_len)?;
             self.offset += len;
         }
         Ok(false)
     }
 
-    fn take(&mut self, record: Record, len: usize) -> Result<(), OpenError> {
+    fn take(&mut self, record: Record, len: usize, plain_len: usize) -> Result<(), OpenError> {
         let state = &mut *self.state;
         match record {
             Record::Opened { member } if member != self.member => {
@@ -189,8 +189,9 @@ impl Scan<'_> {
                     segment: self.number,
                     offset: self.offset as u32,
                     len: len as u32,
+                    plain_len: plain_len as u32,
                 };
-                state.append(entry, len);
+                state.append(entry, plain_len);
                 state.written(index, position);
                 state.evict();
             }

@@ -11,6 +11,8 @@ pub struct Position {
     pub segment: u64,
     pub offset: u32,
     pub len: u32,
+    /// The record's length without compression, by which reads and the log's size are limited.
+    pub plain_len: u32,
 }
 
 /// The log as its users see it, appended entries included from the moment they are queued.
@@ -119,13 +121,25 @@ impl State {
         (self.first + count as u64).checked_sub(1)
     }
 
+    /// The last entry before the newest ones that take at most `bytes` without compression, or `None` if all of them fit.
+    pub fn last_before_bytes(&self, bytes: u64) -> Option<u64> {
+        let mut sum = 0;
+        let at = self.positions.iter().rposition(|position| {
+            sum += u64::from(position.plain_len);
+            sum > bytes
+        })?;
+        Some(self.first + at as u64)
+    }
+
     /// Returns the index at which a read of `start..end` must stop to return at most `bytes`, but at least one entry.
     pub fn end_within(&self, start: u64, end: u64, bytes: usize) -> u64 {
         let mut left = bytes;
         for index in start..end {
             let len = match index.checked_sub(self.cached_from) {
                 Some(at) if (at as usize) < self.cached.len() => self.cached[at as usize].1,
-                _ => self.position(index).map_or(0, |position| position.len),
+                _ => self
+                    .position(index)
+                    .map_or(0, |position| position.plain_len),
             };
             if len as usize > left && index > start {
                 return index;

@@ -22,7 +22,7 @@ use super::record::{Framed, Record};
 use super::recover::recover;
 use super::segment::Directory;
 use super::spare::SpareMaker;
-use super::state::Position;
+use super::state::{Position, State};
 use crate::config::OpenError;
 use crate::damage::{Damage, is_bad_block};
 use crate::descriptors::open_with_retry;
@@ -51,42 +51,8 @@ impl LogStorage {
         sole_voter: Arc<AtomicBool>,
     ) -> Result<Self, OpenError> {
         let directory = Directory::open(path.to_owned(), segment_bytes).map_err(OpenError::Log)?;
-        let found = recover(&directory, member)?;
-        if let Some(newest) = found.segments.last() {
-            // What a killed process wrote may not have reached the disk, and from now on is relied on.
-            directory.sync_segment(*newest).map_err(OpenError::Log)?;
-        }
-        if found.torn_bytes > 0 {
-            tracing::info!(
-                bytes = found.torn_bytes,
-                "truncated a torn write at the end of the Raft log"
-            );
-        }
-        let committed = found.state.committed;
-        let shared = Arc::new(Shared::new(found.state, member, metrics, checkpoint_due));
-        let mut blocks = Blocks::default();
-        let active = found
-            .active
-            .map(|(segment, end)| Appender::new(&directory, segment, end, &mut blocks));
-        let segments = found
-            .segments
-            .iter()
-            .map(|number| directory.open_segment(*number));
-        let flusher = Flusher {
-            active: active.transpose().map_err(OpenError::Log)?,
-            blocks,
-            spares: SpareMaker::new(directory.clone()),
-            directory: directory.clone(),
-            next_number: found.next_number,
-            segments: segments
-                .collect::<io::Result<_>>()
-                .map_err(OpenError::Log)?,
-            head: None,
-            cut_short: None,
-            batch: Queue::default(),
-            committed,
-            sync_time: Duration::ZERO,
-        };
+        let (state, flusher) = Flusher::open(&directory, member)?;
+        let shared = Arc::new(Shared::new(state, member, metrics, checkpoint_due));
         let thread = flusher::start(&shared, flusher).map_err(OpenError::Log)?;
         Ok(Self {
             shared,
@@ -109,11 +75,14 @@ impl LogStorage {
     /// for a while.
     pub fn purgeable(&self) -> Arc<dyn Fn() -> Option<u64> + Send + Sync> {
         let (shared, sole_voter) = (self.shared.clone(), self.sole_voter.clone());
+        let kept_bytes = limits::LOG_SEGMENTS_KEPT * self.directory.segment_bytes();
         Arc::new(move || {
             if sole_voter.load(Ordering::SeqCst) {
                 return Some(u64::MAX);
             }
-            shared.state.lock().last_before(limits::LOG_SEGMENTS_KEPT)
+            let state = shared.state.lock();
+            let by_segments = state.last_before(limits::LOG_SEGMENTS_KEPT);
+            by_segments.max(state.last_before_bytes(kept_bytes))
         })
     }
 
@@ -130,6 +99,50 @@ impl LogStorage {
             shared: self.shared.clone(),
             directory: self.directory.clone(),
         }
+    }
+}
+
+impl Flusher {
+    /// Recovers the log in `directory`, and returns what it holds and a flusher that continues it.
+    pub(super) fn open(directory: &Directory, member: u64) -> Result<(State, Self), OpenError> {
+        let found = recover(directory, member)?;
+        if let Some(newest) = found.segments.last() {
+            // What a killed process wrote may not have reached the disk, and from now on is relied on.
+            directory.sync_segment(*newest).map_err(OpenError::Log)?;
+        }
+        if found.torn_bytes > 0 {
+            tracing::info!(
+                bytes = found.torn_bytes,
+                "truncated a torn write at the end of the Raft log"
+            );
+        }
+        let committed = found.state.committed;
+        let mut blocks = Blocks::default();
+        let active = found
+            .active
+            .map(|(segment, end)| Appender::new(directory, segment, end, &mut blocks));
+        let segments = found
+            .segments
+            .iter()
+            .map(|number| directory.open_segment(*number));
+        let flusher = Self {
+            active: active.transpose().map_err(OpenError::Log)?,
+            blocks,
+            spares: SpareMaker::new(directory.clone()),
+            directory: directory.clone(),
+            next_number: found.next_number,
+            segments: segments
+                .collect::<io::Result<_>>()
+                .map_err(OpenError::Log)?,
+            head: None,
+            cut_short: None,
+            batch: Queue::default(),
+            buffer: Vec::new(),
+            unchecked_bytes: 0,
+            committed,
+            sync_time: Duration::ZERO,
+        };
+        Ok((found.state, flusher))
     }
 }
 

@@ -1,7 +1,7 @@
 //! The values stored in the column families: the current state of a key, a version, and a change.
 //!
 //! Each begins with a format byte. The value of a key is in `current` and in its change's `rev` row; `kv` marks some of the changes of a
-//! key.
+//! key. The engine may store a large `current` row as a [reference](super::reference).
 
 use bytes::Bytes;
 

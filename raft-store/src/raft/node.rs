@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 use super::candidacy::Candidacy;
 use super::election::Election;
 use super::failover::Failover;
+use super::format::FormatUpgrade;
 use super::hash_check::HashCheck;
 use super::integrity::Integrity;
 use super::maintenance::{attributes, checkpoint, publish, take_care};
@@ -79,6 +80,7 @@ pub struct Parts {
     pub leads: Arc<AtomicBool>,
     pub sole_voter: Arc<AtomicBool>,
     pub checkpoint_due: Arc<Notify>,
+    pub format_upgrade: FormatUpgrade,
     pub metrics: Metrics,
 }
 
@@ -260,6 +262,7 @@ async fn start(
         service.clone(),
         attributes(&peers, config),
         parts.options,
+        parts.format_upgrade,
         leadership.clone(),
     ));
     let (lessor, proposals, config) = (parts.lessor, parts.proposals, parts.config);
@@ -286,11 +289,13 @@ async fn verify(
     service: Arc<PeerService>,
     attributes: Change,
     options: Options,
+    format_upgrade: FormatUpgrade,
     leadership: watch::Receiver<Leadership>,
 ) {
     let prober = &service.prober;
     tokio::join!(
         prober.run(),
+        format_upgrade.run(prober),
         watch_files(prober, &service.leases.view),
         keep_address(prober, &attributes, leadership),
         service.hash_check.run(options.hash_check_interval),

@@ -16,6 +16,7 @@ use super::integrity::Integrity;
 use super::query::{Durable, Query, Report};
 use super::state_machine::StateMachine;
 use super::types::{LogId, TypeConfig};
+use crate::data_dir::COMPACT_FORMAT;
 use crate::peer::{Lane, PeerError, Peers, Rejection};
 use crate::repair::policy::Prospect;
 use crate::{Error, Health, MemberHealth, limits};
@@ -185,6 +186,7 @@ impl Prober {
             hash_mismatch: own.hash_mismatch.load(Ordering::Relaxed),
             damaged: own.damage.lock().is_some(),
             missing_bytes: own.disk.missing_bytes(),
+            format: COMPACT_FORMAT,
             repairs: own.repairs.list(),
             caller_urls: members.log_id().zip(urls),
         }
@@ -221,6 +223,19 @@ impl Prober {
         let members = self.members.lock();
         let damaged = members.iter().filter(|(_, member)| member.report.damaged);
         damaged.map(|(id, _)| *id).collect()
+    }
+
+    /// Returns whether every member, in its last report, has said that it reads data directories of this format.
+    pub fn all_read(&self, format: u32) -> bool {
+        let (ids, me) = (self.member_ids(), self.peers.me.member);
+        let members = self.members.lock();
+        let reads = |id: &u64| {
+            *id == me
+                || members
+                    .get(id)
+                    .is_some_and(|member| member.report.format >= format)
+        };
+        ids.contains(&me) && ids.iter().all(reads)
     }
 
     /// Each voter, and whether it responds.

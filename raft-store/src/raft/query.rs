@@ -68,6 +68,9 @@ pub struct Report {
     pub damaged: bool,
     #[serde(default)]
     pub missing_bytes: u64,
+    /// The newest format of data directories that the responding program reads. Version 0.4 names none.
+    #[serde(default)]
+    pub format: u32,
     pub repairs: Vec<Repair>,
     /// The log id of the committed membership, and the caller's peer URLs in that membership.
     pub caller_urls: Option<(LogId, Vec<String>)>,

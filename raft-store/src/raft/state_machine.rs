@@ -195,7 +195,13 @@ impl StateMachine {
                 crate::threads::simulated_write()
                     .map_err(EngineError::from)
                     .and_then(|()| data_dir.prepare_for(auth))
-                    .and_then(|()| engine.commit(writes)),
+                    .and_then(|()| {
+                        if data_dir.is_compact() {
+                            engine.commit_with_references(writes)
+                        } else {
+                            engine.commit(writes)
+                        }
+                    }),
             )
         };
         self.outputs.disk.retry(FOR_STATE, commit).await?;

@@ -253,7 +253,7 @@ impl StoppedMember {
 }
 
 /// Locks a member's directory. Fails if the directory holds only the partial data of a repair.
-fn lock(path: &Path) -> Result<DataDir, RestoreError> {
+pub(super) fn lock(path: &Path) -> Result<DataDir, RestoreError> {
     let no_member = || RestoreError::NoMember(path.to_owned());
     if !path.is_dir() {
         return Err(no_member());

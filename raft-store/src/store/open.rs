@@ -121,7 +121,11 @@ async fn parts(
     let checkpoint_due = Arc::new(Notify::new());
     let log = open_log(config, data_dir, metrics, &checkpoint_due, &sole_voter).await?;
     log.wait_for_space_on(shared.disk.clone());
+    // This also makes the format durable, if the last process ended while it raised it.
     data_dir.sync().map_err(OpenError::Log)?;
+    if data_dir.is_compact() {
+        log.handle().compress();
+    }
     let (reads, waiters) = ReadIndex::new(sole_voter.clone(), leads.clone());
     let parts = Parts {
         me,
@@ -154,6 +158,7 @@ async fn parts(
         leads,
         sole_voter,
         checkpoint_due,
+        format_upgrade: startup.format_upgrade(),
         config: config.clone(),
         metrics: metrics.clone(),
     };

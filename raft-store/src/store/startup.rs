@@ -3,6 +3,7 @@
 use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 
@@ -10,11 +11,11 @@ use super::announce::announce;
 use super::open::assemble;
 use super::{Store, bootstrap};
 use crate::damage::DataError;
-use crate::data_dir::{DataDir, Identity};
+use crate::data_dir::{COMPACT_FORMAT, DataDir, Identity};
 use crate::disk::release_reserve_for_start;
 use crate::peer::{LocalMember, PeerNetwork, Peers, Tcp, Timers, listen};
-use crate::raft::LogId;
 use crate::raft::query::{RepairOrder, Report};
+use crate::raft::{FormatUpgrade, LogId};
 use crate::repair::policy::{Action, Prospect, Verdict, decide};
 use crate::repair::{Contact, Defect, Inspection, Repairs, await_leader, inspect};
 use crate::threads::spawn_blocking;
@@ -27,6 +28,8 @@ pub struct Startup {
     pub network: Arc<dyn PeerNetwork>,
     pub data_dir: Arc<DataDir>,
     pub repairs: Arc<Repairs>,
+    /// Whether this start has created the directory.
+    is_new: bool,
 }
 
 /// Opens the store. A member with data waits for disk space instead of failing, because a service manager would restart it again and again.
@@ -53,6 +56,7 @@ async fn try_open(config: Config, options: Options) -> Result<Store, DataError> 
         .peer_network
         .clone()
         .unwrap_or_else(|| Arc::new(Tcp::new(config.peer_tls.clone())));
+    let is_new = !DataDir::has_identity(&config.data_dir);
     let data_dir = Arc::new(open_data_dir(&config, &network).await?);
     let repairs = Arc::new(Repairs::load(data_dir.clone()).map_err(unusable(&config))?);
     let startup = Startup {
@@ -61,6 +65,7 @@ async fn try_open(config: Config, options: Options) -> Result<Store, DataError> 
         network,
         data_dir,
         repairs,
+        is_new,
     };
     let data_dir = startup.data_dir.clone();
     let found = spawn_blocking(move || inspect(&data_dir).map(|(found, _)| found)).await;
@@ -85,6 +90,15 @@ impl Startup {
             cluster: identity.cluster_id,
             member: identity.member_id,
             incarnation: identity.incarnation,
+        }
+    }
+
+    pub fn format_upgrade(&self) -> FormatUpgrade {
+        let delay = self.options.format_delay.unwrap_or(limits::FORMAT_DELAY);
+        FormatUpgrade {
+            data_dir: self.data_dir.clone(),
+            // No older program has used a new directory, so no failed upgrade returns to one.
+            delay: if self.is_new { Duration::ZERO } else { delay },
         }
     }
 
@@ -262,6 +276,9 @@ async fn open_data_dir(
         let (cluster, member) = new.expect("a directory without an identity was given one");
         let mut identity = Identity::new(cluster, member);
         identity.joined = joined;
+        if config.bootstrap == Bootstrap::Alone {
+            identity.format = COMPACT_FORMAT;
+        }
         identity
     })
 }

@@ -199,6 +199,7 @@ async fn live(config: Config, awaits_leader: bool, slot: Slot, history: Shared) 
     let mut attempts = 0;
     let mut options = Options::default();
     options.hash_check_interval = Some(Duration::from_secs(10));
+    options.format_delay = Some(Duration::from_secs(2));
     let store = loop {
         match Store::open_with(config.clone(), options.clone()).await {
             Ok(store) => break store,

@@ -9,7 +9,7 @@ use super::{disks, places};
 /// A scenario: its name, the cluster sizes that it supports, and the function that runs it.
 type Scenario = (&'static str, &'static [usize], fn(&mut World));
 
-const ALL: [Scenario; 14] = [
+const ALL: [Scenario; 15] = [
     ("killed", &[3], killed),
     ("killed-of-five", &[5], killed),
     ("vanished", &[3], vanished),
@@ -23,6 +23,7 @@ const ALL: [Scenario; 14] = [
     ("bad-block", &[3], disks::bad_block),
     ("repair-called-off", &[3], disks::repair_called_off),
     ("dispute", &[3], disks::dispute),
+    ("converted", &[3], converted),
     ("damaged-elsewhere", &[3], places::damaged_elsewhere),
 ];
 
@@ -100,6 +101,20 @@ impl World {
 fn killed(world: &mut World) {
     let pause = world.median_pause(|world, at| world.hosts[at].kill(&world.net));
     assert!(pause <= 200, "{pause} ms");
+}
+
+/// Converts the data of leaders and followers to the format of 0.4 right after a loss of power. Each raises its format again while it runs.
+fn converted(world: &mut World) {
+    for round in 0..4 {
+        let at = (world.recover() + round % 2) % world.hosts.len();
+        world.pass(4_000);
+        world.hosts[at].lose_power(&world.net);
+        let data = world.data(at);
+        let convert = || raft_store::downgrade_data(&data).expect("the data is whole");
+        assert!(convert(), "the member had raised its format");
+        assert!(!convert());
+    }
+    world.recover();
 }
 
 /// Checks that calls to a leader that has vanished, which get no response, are not waited for.

@@ -58,12 +58,12 @@ async fn few_live_values_do_not_keep_the_space_of_removed_values_allocated() {
     fill(dir.path(), 150).await;
     let store = open(&Config::new(dir.path())).await;
     assert_eq!(store.status().db_size_in_use / (150 * VALUE_BYTES), 1);
-    assert_eq!(store.status().db_size / (150 * VALUE_BYTES), 2);
+    assert_eq!(store.status().db_size / (150 * VALUE_BYTES), 1);
     for number in (0..150).filter(|number| number % 10 != 0) {
         put(&store, &format!("k{number}"), "small").await;
     }
     store.compact(store.revision(), true).await.unwrap();
-    blobs_shrink_to(dir.path(), 2 * 16 * VALUE_BYTES).await;
+    blobs_shrink_to(dir.path(), 16 * VALUE_BYTES).await;
     for number in (0..150).step_by(10) {
         assert!(get(&store, &format!("k{number}")).await.unwrap().0 == value(number));
     }
@@ -87,8 +87,8 @@ async fn a_defragmentation_removes_a_single_replaced_value() {
     let revision = put(&store, "k2", "small").await;
     store.compact(revision, false).await.unwrap();
     store.defragment().await.unwrap();
-    // Two values remain, and each is stored twice.
-    blobs_shrink_to(dir.path(), 4 * VALUE_BYTES + VALUE_BYTES / 2).await;
+    // Two values remain.
+    blobs_shrink_to(dir.path(), 2 * VALUE_BYTES + VALUE_BYTES / 2).await;
     for number in 0..2 {
         assert!(get(&store, &format!("k{number}")).await.unwrap().0 == value(number));
     }

@@ -8,6 +8,7 @@ mod corruption;
 mod crash;
 mod delays;
 mod disaster;
+mod formats;
 mod full_disk;
 mod harness;
 mod kill;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use admin::poll::until;
 use anyhow::{Context, Result, anyhow, ensure};
+use masters::version;
 
 use super::health::Cluster;
 use super::remote::{Build, Remote};
@@ -34,7 +35,10 @@ impl Change<'_> {
         });
         let pods = pods.await?;
         println!("{name}: restarting with {}", self.to);
-        if let Err(failure) = self.restart("switch", &self.to, cluster, args).await {
+        let conversion = version::conversion(&self.from.version, &self.to.version)
+            .filter(|_| self.remote.machine.votes());
+        let switch = ["switch", conversion.unwrap_or_default()];
+        if let Err(failure) = self.restart(&switch, &self.to, cluster, args).await {
             let log = self.remote.run(&["log"]).await.unwrap_or_default();
             println!("{name}: {failure:#}\n{log}");
             return Err(match self.revert(cluster, args).await {
@@ -74,13 +78,13 @@ impl Change<'_> {
                 .context("restarting it could break quorum")?;
         }
         println!("{name}: rolling back to {}", self.from);
-        self.restart("revert", &self.from, cluster, args).await
+        self.restart(&["revert"], &self.from, cluster, args).await
     }
 
     /// Runs `step` on the machine, and then requires that a single start of the service becomes healthy and stays so.
     async fn restart(
         &self,
-        step: &str,
+        step: &[&str],
         build: &Build,
         cluster: &Cluster,
         args: &Options,
@@ -92,7 +96,7 @@ impl Change<'_> {
             cluster.are_healthy(|name| name == machine.name).await?;
             Ok((running, cluster.heartbeat(&machine.name).await?))
         };
-        self.remote.run(&[step]).await?;
+        self.remote.run(step).await?;
         let (_, first) = until(args.timeout, is_well).await?;
         // A start counts once its agent reports: the first release may end once while containerd starts.
         let started = until(args.timeout, async || {

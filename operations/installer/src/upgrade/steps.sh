@@ -1,4 +1,5 @@
-# The steps of `xebec upgrade` on one machine: sh -c THIS xebec ROLE STEP [ARGUMENT]. They need nothing of the version that runs there.
+# The steps of `xebec upgrade` on one machine: sh -c THIS xebec ROLE STEP [ARGUMENT]. They need nothing of the version that runs there,
+# except to convert its data.
 set -eu
 umask 022
 unit=xebec-$1 step=$2 argument=${3-}
@@ -61,6 +62,15 @@ keep)
     ;;
 switch)
     put "$process/exe" "$staged/before"
+    if [ -n "$argument" ]; then
+        store=$(readlink "$process"/fd/* | sed -n 's,/store/LOCK$,/store,p')
+        [ -n "$store" ] || fail "$unit has no datastore open"
+        # Whatever fails from here on, the service must not stay stopped.
+        trap restart EXIT
+        trap 'exit 1' HUP INT PIPE TERM
+        systemctl stop "$unit"
+        "$staged/before" convert-data --to "$argument" --data-dir "$store"
+    fi
     if [ -f "$staged/new.deb" ] && dpkg-query --search "$program" 2>/dev/null; then
         dpkg --install "$staged/new.deb"
     elif [ -f "$staged/new.rpm" ] && rpm --query --file "$program"; then
@@ -68,6 +78,7 @@ switch)
     else
         put "$staged/xebec" "$program"
     fi
+    trap - EXIT
     restart
     ;;
 revert)

@@ -14,7 +14,7 @@ impl Shared {
     pub(super) fn stop_simulated(&self) {
         if let Some(mut flusher) = self.writer.lock().take() {
             if crate::fault::power_is_lost() {
-                flusher.tear(&mut self.queue.lock())
+                flusher.tear(self, &mut self.queue.lock())
             } else {
                 flusher.flush_queued(self)
             }
@@ -44,7 +44,8 @@ pub(super) async fn run(shared: &Shared) {
 
 impl Flusher {
     /// Simulates a loss of power while what is queued was being written: any of its sectors may have reached the disk.
-    fn tear(&mut self, queue: &mut Queue) {
+    fn tear(&mut self, shared: &Shared, queue: &mut Queue) {
+        self.compress(shared, queue);
         let Some(Appender {
             segment,
             end: offset,

@@ -19,8 +19,9 @@ use tests::{Cluster, binary, contains, eventually, eventually_async, run};
 /// The timeout for any step of these tests on a machine with two busy cores.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// A marker that must not appear anywhere on disk, and a control text that must.
-const MARKER: &str = "a-value-that-nobody-may-find";
-const CONTROL: &str = "a-value-that-anybody-may-find";
+/// The datastore compresses what repeats, so these texts share nothing with each other or with the rest of an object.
+const MARKER: &str = "Qz7Xk2Jw9Vb4Hy6Zq1Wj8Kx3";
+const CONTROL: &str = "Zx5Qj0Wk7Yv2Xh9Jq4Bz6Vw1";
 
 /// Runs `xebec GROUP …` against the cluster, and returns its output.
 fn xebec(cluster: &Cluster, arguments: &[&str]) -> Result<String> {

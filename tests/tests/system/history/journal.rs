@@ -86,7 +86,8 @@ fn routine_writes_are_not_recorded_in_the_journal() -> Result<()> {
 fn secrets_in_the_journal_are_encrypted_hidden_and_can_be_purged() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
-    let marker = "TUFSS0VSTUFSS0VS";
+    // It repeats nothing, so the datastore's compression would leave it whole.
+    let marker = "Qz7Xk2Jw9Vb4Hy6Z";
     for value in [marker, "bmV3"] {
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "db"}, "data": {"password": value}});
         kubectl.run_with("apply -f -", &secret.to_string())?;
@@ -236,5 +237,8 @@ fn a_master_of_the_last_release_shares_the_journal() -> Result<()> {
             )?;
         }
     }
+    // The newer master keeps to the format that all members read.
+    let identity = std::fs::read_to_string(second.data_dir().join("server/store/store.json"))?;
+    contains(&identity, r#""format": 1"#)?;
     kubectl.run("get secret/db pvc/data").map(drop)
 }

@@ -141,7 +141,7 @@ fn version_0_4_neither_joins_nor_serves_a_cluster_of_a_later_kubernetes() -> Res
         "old",
         &flags,
     )?)?;
-    first.upgrade(old.clone())?;
+    first.roll_back(old.clone())?;
     ends(&mut first)?;
 
     first.program = tests::binary()?;
@@ -149,7 +149,7 @@ fn version_0_4_neither_joins_nor_serves_a_cluster_of_a_later_kubernetes() -> Res
     eventually("the version is lowered", WAIT_TIMEOUT, || {
         xebec(&kubeconfig, &["cluster", "kubernetes-version", "1.36"])
     })?;
-    first.upgrade(old)?;
+    first.roll_back(old)?;
     eventually("0.4 serves", WAIT_TIMEOUT, || {
         contains(&kubectl.run("get --raw /version")?, "v1.36.0+xebec.0.4.")
     })

@@ -11,6 +11,8 @@ use tests::{Cluster, Process, binary, contains, eventually, run, token, xebec};
 
 /// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+/// It repeats nothing of its object, so the datastore's compression leaves it whole.
+const PLAIN: &str = "Zx5Qj0Wk7Yv2Xh9Jq4Bz6Vw1";
 /// "confidential" in base64.
 const SECRET: &str = "Y29uZmlkZW50aWFs";
 
@@ -131,7 +133,7 @@ fn two_masters_and_a_witness_survive_the_loss_of_any_one() -> Result<()> {
     // Only the witness can pass these writes on.
     second.kill()?;
     write(&first, "Secret", "missed", SECRET)?;
-    write(&first, "ConfigMap", "missed", "in-plain-text")?;
+    write(&first, "ConfigMap", "missed", PLAIN)?;
     first.kill()?;
     second.spawn()?;
     status_shows(&second, "second leader")?;
@@ -215,7 +217,7 @@ fn others_are_refused(master: &Cluster, join: &[String]) -> Result<()> {
 }
 
 fn has_no_secrets(witness: &Witness, master: &Cluster) -> Result<()> {
-    ensure!(witness.holds("in-plain-text")?, "the search finds nothing");
+    ensure!(witness.holds(PLAIN)?, "the search finds nothing");
     let mut secrets = vec![SECRET.to_owned(), "confidential".to_owned()];
     for file in [
         "token",

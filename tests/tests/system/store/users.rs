@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use tests::{
     Certificates, Etcdctl, Program, RELEASES, StoreCluster, StoreProcess, binary, contains,
-    eventually, released_at, run,
+    convert_data, eventually, released_at, run,
 };
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -226,6 +226,7 @@ fn release_without_auth_support_never_serves_a_store_that_has_users() -> Result<
     let mut cluster = StoreCluster::found(&[CHEAP])?;
     let ctl = cluster.ctls(&[0])?.swap_remove(1);
     cluster.kill(2)?;
+    convert_data(&cluster.data(2), "0.4")?;
     cluster.start_with(2, old_store())?;
     says(&ctl, "put a 1", "OK")?;
     cluster.await_response(&[2])?;

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
-use tests::{Etcdctl, Process, binary, eventually, free_port, released, run};
+use tests::{Etcdctl, Process, binary, convert_data, eventually, free_port, released, run};
 
 use super::{WAIT_TIMEOUT, file, unpacked};
 
@@ -56,8 +56,11 @@ fn blob_files_survive_a_rollback_and_the_next_upgrade() -> Result<()> {
         }
         etcdctl.run(&format!("put k{turn}"), &value(turn))?.ok()?;
         store.stop()?;
-        let mut files = std::fs::read_dir(data.join("state"))?.flatten();
-        ensure!(files.any(|file| file.path().extension().is_some_and(|end| end == "blob")));
+        if turn == 0 {
+            let mut files = std::fs::read_dir(data.join("state"))?.flatten();
+            ensure!(files.any(|file| file.path().extension().is_some_and(|end| end == "blob")));
+            convert_data(&data, "0.4")?;
+        }
     }
     Ok(())
 }

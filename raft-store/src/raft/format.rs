@@ -1,0 +1,49 @@
+//! Raises the format of this member's data directory, once no member is likely to go back to a version that cannot read it (ADR 0151).
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::prober::Prober;
+use crate::data_dir::{COMPACT_FORMAT, DataDir};
+use crate::limits;
+use crate::threads::spawn_blocking;
+
+/// The pause after a failure to write the format, such as on a full disk.
+const RETRY: Duration = Duration::from_secs(60);
+
+pub struct FormatUpgrade {
+    pub data_dir: Arc<DataDir>,
+    /// How long all members must have been able to read the format.
+    pub delay: Duration,
+}
+
+impl FormatUpgrade {
+    /// Returns once the directory has the newest format.
+    pub async fn run(self, prober: &Prober) {
+        let mut since = None;
+        while !self.data_dir.is_compact() {
+            let all_read = prober.all_read(COMPACT_FORMAT);
+            since = all_read.then(|| since.unwrap_or_else(Instant::now));
+            if since.is_none_or(|since| since.elapsed() < self.delay) {
+                sleep(limits::PROBE_INTERVAL).await;
+            } else if let Err(error) = self.raise().await {
+                tracing::warn!(%error, "failed to raise the format of the data directory; retrying");
+                sleep(RETRY).await;
+            } else {
+                prober.integrity.log.compress();
+                tracing::info!(
+                    format = COMPACT_FORMAT,
+                    "raised the format of the data directory; version 0.4 opens it only after `xebec convert-data --to 0.4`"
+                );
+            }
+        }
+    }
+
+    async fn raise(&self) -> io::Result<()> {
+        let data_dir = self.data_dir.clone();
+        spawn_blocking(move || data_dir.make_compact()).await?
+    }
+}

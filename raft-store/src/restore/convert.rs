@@ -1,0 +1,71 @@
+//! Converts a stopped member's data between the formats of 0.4 and 0.5 (ADR 0151). The member keeps its identity, its vote, its log and
+//! its history, so the others do not notice.
+
+use std::io;
+use std::path::Path;
+
+use super::RestoreError;
+use super::stopped::lock;
+use crate::data_dir::DataDir;
+use crate::engine::{Engine, copy_database};
+use crate::log::Offline;
+use crate::mvcc::auth::AuthRows;
+use crate::repair::inspect;
+use crate::{OpenError, limits};
+
+/// Gives a stopped member's directory the newest format, which it would otherwise get by itself after
+/// [`Options::format_delay`](crate::Options::format_delay). Returns whether anything changed.
+pub fn upgrade_data(path: &Path) -> Result<bool, RestoreError> {
+    let data_dir = lock(path)?;
+    if data_dir.is_compact() {
+        return Ok(false);
+    }
+    data_dir.make_compact().map_err(unwritable(path))?;
+    Ok(true)
+}
+
+/// Converts a stopped member's data so that version 0.4 opens it. Returns whether anything changed. An error or a crash leaves either the
+/// old data or all of the new.
+///
+/// It needs disk space for the log without compression, and for a second copy of the current values of 32 KiB or more.
+pub fn downgrade_data(path: &Path) -> Result<bool, RestoreError> {
+    let data_dir = lock(path)?;
+    if !data_dir.is_compact() {
+        return Ok(false);
+    }
+    let (found, log) = inspect(&data_dir)?;
+    if let Some(cause) = found.verdict.cause() {
+        let why = format!("{cause}. Start this member, and convert its data once it is repaired");
+        return Err(OpenError::State(why).into());
+    }
+    data_dir.sweep()?;
+    // A copy that failed for lack of space must not keep the disk full.
+    let auth = expand(&data_dir, &log).inspect_err(|_| drop(data_dir.sweep()))?;
+    data_dir.adopt_expanded(&auth).map_err(unwritable(path))?;
+    data_dir.sweep()?;
+    Ok(true)
+}
+
+/// Builds the next state and the next log without references and compression. Returns the state's users and roles.
+fn expand(data_dir: &DataDir, log: &Offline) -> Result<AuthRows, RestoreError> {
+    let failed = unwritable(data_dir.path());
+    let state = data_dir.next_state().map_err(&failed)?;
+    copy_database(&data_dir.state(), &state).map_err(&failed)?;
+    let engine = Engine::open(&state, limits::BLOCK_CACHE_BYTES)?;
+    engine.expand_references()?;
+    let auth = AuthRows::load(&engine)?;
+    drop(engine);
+    log.rewrite(
+        &data_dir.next_log().map_err(&failed)?,
+        data_dir.identity.member_id,
+    )?;
+    data_dir.sync().map_err(&failed)?;
+    Ok(auth)
+}
+
+fn unwritable(path: &Path) -> impl Fn(io::Error) -> RestoreError {
+    |source| RestoreError::Io {
+        path: path.to_owned(),
+        source,
+    }
+}

@@ -1,0 +1,114 @@
+//! The format of a data directory: when it is raised, and that a conversion for version 0.4 changes nothing that a client can see.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use raft_store::*;
+
+use crate::harness::{Cluster, await_closed, open, put, within};
+
+fn format(dir: &Path) -> u64 {
+    let identity = fs::read(dir.join("store.json")).unwrap();
+    let identity: serde_json::Value = serde_json::from_slice(&identity).unwrap();
+    identity["format"].as_u64().unwrap()
+}
+
+async fn until_raised(dir: &Path) {
+    within(async {
+        while format(dir) != 3 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
+}
+
+/// Writes values that are compressed in the log, of which some are large enough for a reference.
+async fn write(store: &Store, round: &str) {
+    for number in 0..6 {
+        let value = format!("{round}-{number} ").repeat([50, 9_000][number % 2]);
+        put(store, &format!("k{}", number % 3), &value).await;
+    }
+}
+
+/// All keys at every revision.
+async fn history(store: &Store) -> Vec<Vec<KeyValue>> {
+    let mut states = Vec::new();
+    for revision in 1..=within(store.read_index()).await.unwrap() {
+        let request = RangeRequest {
+            range: KeyRange::all(),
+            revision,
+            ..Default::default()
+        };
+        states.push(store.range(request).await.unwrap().kvs);
+    }
+    states
+}
+
+async fn stop(store: Store, dir: &Path) {
+    store.shutdown().await;
+    drop(store);
+    await_closed(dir).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_are_converted_one_at_a_time_and_keep_their_history() {
+    let mut cluster = Cluster::found(3).await;
+    for at in 0..3 {
+        let dir = cluster.configs[at].data_dir.clone();
+        until_raised(&dir).await;
+        write(cluster.member(at), &format!("round {at}")).await;
+        let before = history(cluster.member(at)).await;
+        cluster.shutdown(at).await;
+        assert!(downgrade_data(&dir).unwrap());
+        cluster.start(at).await;
+        assert!(history(cluster.member(at)).await == before);
+        assert_eq!(format(&dir), 1, "an existing directory waits for an hour");
+        cluster.check_equal().await;
+        assert!(!dir.join("lost+found").exists());
+    }
+    cluster.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn format_is_raised_again_by_request_or_after_the_delay() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, config) = (dir.path(), Config::new(dir.path()));
+    let store = open(&config).await;
+    write(&store, "new").await;
+    assert!(downgrade_data(path).is_err(), "the member runs");
+    stop(store, path).await;
+    assert!(!upgrade_data(path).unwrap());
+    assert!(downgrade_data(path).unwrap());
+    assert!(!downgrade_data(path).unwrap());
+    assert!(upgrade_data(path).unwrap());
+    assert!(downgrade_data(path).unwrap());
+
+    let mut options = Options::default();
+    options.format_delay = Some(Duration::from_millis(1));
+    let store = Store::open_with(config.clone(), options).await.unwrap();
+    write(&store, "before").await;
+    until_raised(path).await;
+    write(&store, "after").await;
+    let before = history(&store).await;
+    stop(store, path).await;
+    let store = open(&config).await;
+    assert!(history(&store).await == before);
+    store.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damaged_data_is_not_converted() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&Config::new(dir.path())).await;
+    write(&store, "only").await;
+    stop(store, dir.path()).await;
+    let segment = dir.path().join("log/0000000000000001.log");
+    let whole = fs::read(&segment).unwrap();
+    fs::write(&segment, &whole[..whole.len() / 2]).unwrap();
+    let error = downgrade_data(dir.path()).unwrap_err().to_string();
+    assert!(error.contains("once it is repaired"), "{error}");
+    assert_eq!(format(dir.path()), 3);
+    fs::write(&segment, whole).unwrap();
+    assert!(downgrade_data(dir.path()).unwrap());
+}
