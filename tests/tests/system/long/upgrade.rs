@@ -1,5 +1,7 @@
 //! A rolling upgrade from the last release and its rollback, under load. In between, Kubernetes is raised and lowered.
 
+mod formats;
+
 use anyhow::{Result, ensure};
 use tests::{binary, contains, released};
 
