@@ -31,13 +31,16 @@ cargo build --profile quick --locked --workspace --bin chaos
 compile -Cprofile-generate -Clink-arg=-Wl,--gc-sections
 # train BENCHMARK FLAG...
 train() {
-    LLVM_PROFILE_FILE=$work/$1.profraw "$CARGO_TARGET_DIR/quick/chaos" bench "$@" --start "xebec=$compiled" --data-dir "$work/$1"
-    [ -s "$work/$1.profraw" ] || fail "the server of 'chaos bench $1' wrote no profile"
+    # With %m, the masters of a load add their counts to one file.
+    LLVM_PROFILE_FILE=$work/$1-%m.profraw "$CARGO_TARGET_DIR/quick/chaos" bench "$@" --start "xebec=$compiled" --data-dir "$work/$1"
+    [ -n "$(find "$work" -maxdepth 1 -name "$1-*.profraw" -size +0)" ] || fail "the server of 'chaos bench $1' wrote no profile"
 }
 train api --rounds 1 --only create,get,update,patch,list,bare-list,delete,watch,schedule,protobuf,custom
 train store --rounds 1 --only put-100,get-100,range-100,txn-100,watch-100 --seconds 1
 train day
 train fleet --size 250:3000
 train operators
+# Code that never ran is optimised for size, and only this load replicates.
+train webhooks --masters 3
 profile=$shipped
 "$profdata" merge --output "$profile" "$work"/*.profraw

@@ -17,13 +17,15 @@ jobs:
     runs-on: ${{ matrix.runner }}
     # Debian 12: the bundle is for the distribution that builds it.
     container: rust:1-bookworm
-    timeout-minutes: 150
+    # Two builds with LTO, and the training between them.
+    timeout-minutes: 360
     steps:
       - uses: actions/checkout@v4
       - name: The tag names the version
         run: grep -x "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - uses: mamba-org/setup-micromamba@v2
-      - run: git config --global --add safe.directory "$PWD" && make kubectl package
+      # The profile is left beside the packages, so it is published and signed with them.
+      - run: git config --global --add safe.directory "$PWD" && make kubectl package PGO=yes
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.arch }}
