@@ -84,7 +84,7 @@ impl Cluster {
             audit: Some(audit(directory.path())),
             settings: Settings {
                 inflight: Default::default(),
-                request_timeout: crate::endpoints::deadline::DEFAULT_REQUEST_TIMEOUT,
+                request_timeout: crate::DEFAULT_REQUEST_TIMEOUT,
                 advertise_address: "127.0.0.1:6443".parse().expect("address"),
                 service_cidr: ("10.43.0.0".parse().expect("address"), 16),
                 service_ranges: Default::default(),
