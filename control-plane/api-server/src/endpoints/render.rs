@@ -22,7 +22,7 @@ use crate::endpoints::negotiation::{Accepted, Format, Shape};
 use crate::endpoints::table::Row;
 use crate::endpoints::{Context, JSON, Response, table};
 use crate::registry::Resource;
-use crate::storage::cache::CachedObject;
+use crate::storage::cache::{CachedObject, recent_protobuf};
 use crate::storage::codec;
 use list::ListPieces;
 use serializer::Serializer;
@@ -70,8 +70,7 @@ pub(crate) fn object(
         return Ok(Response::json(status, [&stored[..], b"\n"].concat()));
     }
     if cx.accepted.format == Format::Protobuf && resource.conversion.is_none() {
-        let encoded = ProtobufObject::encode(&stored).map_err(Status::internal_error)?;
-        return protobuf::object(status, cx.accepted.shape, &encoded);
+        return protobuf::object(status, cx.accepted.shape, &recent_protobuf(&stored));
     }
     let shaped = event_object(
         resource,

@@ -22,6 +22,7 @@ use crate::handlers::Core;
 use crate::registry::Resource;
 use crate::storage::cache::{
     CacheEvent, CachedObject, Caches, Change, EventType, ResumeError, Watch, event_line,
+    recent_protobuf,
 };
 use crate::storage::errors::from_store;
 
@@ -110,13 +111,12 @@ impl WatchForm {
         }
     }
 
-    fn line(&self, event_type: EventType, json: &[u8], first: bool) -> Bytes {
+    fn line(&self, event_type: EventType, json: &Bytes, first: bool) -> Bytes {
         if self.is_plain() {
             return event_line(event_type, json);
         }
         if self.is_stored_protobuf() {
-            let encoded = ProtobufObject::encode(json).unwrap_or_default();
-            return self.protobuf(event_type, &encoded);
+            return self.protobuf(event_type, &recent_protobuf(json));
         }
         match render::event_object(
             &self.resource,
@@ -168,8 +168,8 @@ impl WatchForm {
             .id
             .wrapping_add(event_type as u64 * 2 + u64::from(first));
         event.rendition(id, || match (event_type, &event.current) {
-            (EventType::Added | EventType::Modified, Some(object)) => {
-                self.stored(event_type, object, first)
+            (EventType::Added | EventType::Modified, Some(object)) if self.is_stored_protobuf() => {
+                self.protobuf(event_type, &object.recent_protobuf())
             }
             _ => match event.object(event_type) {
                 Some((_, json)) => self.line(event_type, &json, first),

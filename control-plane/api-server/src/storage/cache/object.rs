@@ -163,11 +163,20 @@ impl CachedObject {
     /// Returns the object's protobuf encoding, which is shared by all readers if the budget allows caching it. It is empty if the object's
     /// bytes are not JSON.
     pub fn protobuf(&self) -> Cow<'_, ProtobufObject> {
+        self.protobuf_or(|| self.encode())
+    }
+
+    /// Like [`Self::protobuf`], for an object that was just written, whose writer may have had it encoded.
+    pub fn recent_protobuf(&self) -> Cow<'_, ProtobufObject> {
+        self.protobuf_or(|| super::recent_protobuf(&self.json()))
+    }
+
+    fn protobuf_or(&self, encode: impl FnOnce() -> ProtobufObject) -> Cow<'_, ProtobufObject> {
         let known = self.protobuf.get();
         if let Some(kept) = known.and_then(|encoded| encoded.kept.as_ref()) {
             return Cow::Borrowed(kept);
         }
-        let object = self.encode();
+        let object = encode();
         self.protobuf
             .get_or_init(|| Box::new(Encoded::new(&object)));
         Cow::Owned(object)
