@@ -41,6 +41,29 @@ impl Loopback {
             .get()
             .ok_or_else(|| Status::service_unavailable("the API server is not started yet"))
     }
+
+    /// Watches all objects of a resource. An aggregated API sends every update, whatever `scope` leaves out.
+    fn watch_scope(&self, group: &str, plural: &str, scope: Scope) -> Result<WatchStream, Status> {
+        let core = self.core()?;
+        if core.aggregator.serves(group, plural).is_some() {
+            return Ok(aggregated_watch::watch(core.clone(), group, plural));
+        }
+        let resource = core
+            .registry
+            .preferred(group, plural)
+            .ok_or_else(Status::no_such_path)?;
+        resource.stored("watch")?;
+        let cache = resource.source().ok_or_else(Status::no_such_path)?.clone();
+        let feed = Feed {
+            caches: core.caches.clone(),
+            cache,
+            scope: Arc::new(scope),
+            watch: None,
+        };
+        Ok(Box::pin(
+            futures::stream::unfold(feed, Feed::step).flat_map(futures::stream::iter),
+        ))
+    }
 }
 
 /// Returns the User-Agent that upstream's component of this name sends. It names the field manager, and appears in the audit log.
@@ -95,24 +118,16 @@ impl Backend for Loopback {
     }
 
     fn watch(&self, group: &str, plural: &str) -> Result<WatchStream, Status> {
-        let core = self.core()?;
-        if core.aggregator.serves(group, plural).is_some() {
-            return Ok(aggregated_watch::watch(core.clone(), group, plural));
-        }
-        let resource = core
-            .registry
-            .preferred(group, plural)
-            .ok_or_else(Status::no_such_path)?;
-        resource.stored("watch")?;
-        let cache = resource.source().ok_or_else(Status::no_such_path)?.clone();
-        let feed = Feed {
-            caches: core.caches.clone(),
-            cache,
-            watch: None,
-        };
-        Ok(Box::pin(
-            futures::stream::unfold(feed, Feed::step).flat_map(futures::stream::iter),
-        ))
+        self.watch_scope(group, plural, Scope::everything())
+    }
+
+    fn watch_metadata(
+        &self,
+        group: &str,
+        plural: &str,
+        members: &'static [&'static str],
+    ) -> Result<WatchStream, Status> {
+        self.watch_scope(group, plural, Scope::of_metadata(members))
     }
 }
 
@@ -120,6 +135,7 @@ impl Backend for Loopback {
 struct Feed {
     caches: Arc<Caches>,
     cache: Arc<KindCache>,
+    scope: Arc<Scope>,
     watch: Option<Watch>,
 }
 
@@ -129,6 +145,7 @@ impl Feed {
         let Self {
             caches,
             cache,
+            scope,
             watch,
         } = self;
         let mut restarted = None;
@@ -138,10 +155,10 @@ impl Feed {
                     watch
                 } else {
                     restarted = Some(RawEvent::Restarted);
-                    everything(&caches, &cache).await?
+                    everything(&caches, &cache, &scope).await?
                 }
             }
-            None => everything(&caches, &cache).await?,
+            None => everything(&caches, &cache, &scope).await?,
         };
         let changes: Vec<_> = std::iter::from_fn(|| watch.next_change()).collect();
         let events = restarted
@@ -153,6 +170,7 @@ impl Feed {
             Self {
                 caches,
                 cache,
+                scope,
                 watch,
             },
         ))
@@ -160,8 +178,8 @@ impl Feed {
 }
 
 /// Starts a watch of all objects in the cache. Returns `None` if the store cannot be read, which ends the stream.
-async fn everything(caches: &Caches, cache: &KindCache) -> Option<Watch> {
-    let watch = caches.watch_from_now(cache, Arc::new(Scope::everything()), true);
+async fn everything(caches: &Caches, cache: &KindCache, scope: &Arc<Scope>) -> Option<Watch> {
+    let watch = caches.watch_from_now(cache, scope.clone(), true);
     watch.await.ok().inspect(Watch::allow_lag)
 }
 

@@ -95,4 +95,14 @@ pub trait Backend: Send + Sync + 'static {
 
     /// All objects of a resource, then every change. Trusted: not authorized, meant for shared informers.
     fn watch(&self, group: &str, plural: &str) -> Result<WatchStream, Status>;
+
+    /// Like [`Backend::watch`], but may leave out the updates that change none of the given members of `metadata`.
+    fn watch_metadata(
+        &self,
+        group: &str,
+        plural: &str,
+        _members: &'static [&'static str],
+    ) -> Result<WatchStream, Status> {
+        self.watch(group, plural)
+    }
 }

@@ -13,12 +13,18 @@ use crate::storage::store::Revision;
 
 pub(crate) use keys::Keys;
 
+/// The size of a change up to which the feed applies selectors. The feed serves all kinds, so it must not scan a large object once for each
+/// of thousands of watchers.
+const FEED_SELECTS_BYTES: usize = 64 << 10;
+
 /// The subset of a kind's objects that a request covers, and the revision at which it reads them.
 #[derive(Clone, Debug)]
 pub(crate) struct Scope {
     namespace: String,
     keys: Keys,
     selection: Selection,
+    /// The members of `metadata` of which an update must change one to be seen. `None` means that every update is seen.
+    metadata: Option<&'static [&'static str]>,
     pub read_revision: ReadRevision,
 }
 
@@ -46,6 +52,7 @@ impl Scope {
             namespace: namespace.to_owned(),
             keys: Keys::in_namespace(namespace),
             selection: Selection::everything(),
+            metadata: None,
             read_revision: ReadRevision::Any,
         }
     }
@@ -61,7 +68,16 @@ impl Scope {
             namespace: namespace.to_owned(),
             keys,
             selection,
+            metadata: None,
             read_revision,
+        }
+    }
+
+    /// All objects of a kind, without the updates that change none of these members of `metadata`.
+    pub fn of_metadata(members: &'static [&'static str]) -> Self {
+        Self {
+            metadata: Some(members),
+            ..Self::everything()
         }
     }
 
@@ -104,13 +120,22 @@ impl Scope {
         };
         match (shown(&event.previous), shown(&event.current)) {
             (false, true) => Some(EventType::Added),
-            (true, true) => Some(EventType::Modified),
+            (true, true) => self
+                .metadata
+                .is_none_or(|members| event.changes_metadata(members))
+                .then_some(EventType::Modified),
             (true, false) => Some(EventType::Deleted),
             (false, false) => None,
         }
     }
 
-    /// Returns the narrowest index key that covers the whole scope. The feed uses it to decide which watchers to wake.
+    /// Returns whether the feed must wake a watcher of this scope for a change. A watcher applies its selectors to large changes itself.
+    pub fn may_see(&self, event: &CacheEvent) -> bool {
+        let is_costly = !self.is_unfiltered() && event.weight() > FEED_SELECTS_BYTES;
+        is_costly || self.change(event).is_some()
+    }
+
+    /// Returns the narrowest index key that covers the whole scope. The feed asks only the watchers under the keys of a change.
     pub fn interest(&self) -> Interest {
         if let Some(node) = self.selection.node() {
             return Interest::Node(node.into());

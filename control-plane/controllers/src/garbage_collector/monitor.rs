@@ -23,6 +23,8 @@ use crate::resources::{ApiResource, Discovered, Metadata, discover};
 
 const CRDS: &str = "customresourcedefinitions.apiextensions.k8s.io";
 const API_SERVICES: &str = "apiservices.apiregistration.k8s.io";
+/// The members of an object's metadata from which the graph is built. No other change wakes the garbage collector.
+const GRAPH_MEMBERS: &[&str] = &["uid", "ownerReferences", "finalizers", "deletionTimestamp"];
 /// The initial delay before discovery is read again, because it may lag behind a change. The delay doubles up to the resync period.
 const FIRST_RESYNC: Duration = Duration::from_secs(1);
 const RESYNC: Duration = Duration::from_secs(30);
@@ -209,11 +211,13 @@ impl Monitors {
 
     fn start(&mut self, resource: &ApiResource) {
         let name: Arc<str> = resource.name().into();
-        let events = match self
-            .client
-            .backend()
-            .watch(&resource.group, &resource.plural)
-        {
+        let backend = self.client.backend();
+        let events = if changes_discovery(&name) {
+            backend.watch(&resource.group, &resource.plural)
+        } else {
+            backend.watch_metadata(&resource.group, &resource.plural, GRAPH_MEMBERS)
+        };
+        let events = match events {
             Ok(events) => events.map(Some).chain(stream::iter([None])),
             Err(status) => {
                 return tracing::debug!(resource = &*name, %status, "garbage collector failed to watch resource");
@@ -273,7 +277,7 @@ impl Monitors {
                 self.publish_syncing();
             }
         }
-        if name == CRDS || name == API_SERVICES {
+        if changes_discovery(name) {
             self.changed.notify_one();
         }
     }
@@ -353,6 +357,11 @@ impl Monitors {
     fn look_at(&self, uids: BTreeSet<String>) {
         uids.iter().for_each(|uid| self.queue.add(uid_key(uid)));
     }
+}
+
+/// Returns whether a change to an object of this resource may change which resources there are.
+fn changes_discovery(name: &str) -> bool {
+    name == CRDS || name == API_SERVICES
 }
 
 /// Returns whether the garbage collector watches this resource. Events are skipped: they own nothing and have no owners, but there are many

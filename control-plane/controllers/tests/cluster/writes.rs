@@ -159,6 +159,15 @@ impl Backend for Recorded {
     fn watch(&self, group: &str, plural: &str) -> Result<WatchStream, Status> {
         self.backend.watch(group, plural)
     }
+
+    fn watch_metadata(
+        &self,
+        group: &str,
+        plural: &str,
+        members: &'static [&'static str],
+    ) -> Result<WatchStream, Status> {
+        self.backend.watch_metadata(group, plural, members)
+    }
 }
 
 /// The content of the audit log when upstream's kube-controller-manager runs the same steps.

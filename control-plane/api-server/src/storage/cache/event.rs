@@ -86,6 +86,14 @@ impl CacheEvent {
             .chain(now)
     }
 
+    /// Returns whether the text of one of these members of `metadata` differs between the two states, or one state is missing.
+    pub fn changes_metadata(&self, members: &[&str]) -> bool {
+        match (&self.previous, &self.current) {
+            (Some(before), Some(now)) => before.metadata(members).ne(now.metadata(members)),
+            _ => true,
+        }
+    }
+
     /// The event as one line of a watch in the storage version.
     pub fn line(&self, event_type: EventType) -> Bytes {
         let make = || {

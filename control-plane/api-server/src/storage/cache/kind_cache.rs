@@ -247,18 +247,20 @@ impl KindCache {
         } else {
             Vec::new()
         };
-        let watcher = self
-            .watchers
-            .lock()
-            .add(self.interest(&scope), revision, VecDeque::new());
+        let watcher = self.watchers.lock().add(
+            self.interest(&scope),
+            scope.clone(),
+            revision,
+            VecDeque::new(),
+        );
         drop(state);
         if !initial {
-            return Watch::of_changes(scope, watcher);
+            return Watch::of_changes(watcher);
         }
         if !scope.is_unfiltered() {
             existing.retain(|object| scope.selects(object));
         }
-        Watch::with_state(scope, watcher, existing, revision)
+        Watch::with_state(watcher, existing, revision)
     }
 
     /// Starts a watch of the changes after `revision`.
@@ -280,8 +282,8 @@ impl KindCache {
             .collect();
         let start = self.exact(&state).max(revision);
         let interest = self.interest(&scope);
-        let watcher = self.watchers.lock().add(interest, start, backlog);
-        Ok(Watch::of_changes(scope, watcher))
+        let watcher = self.watchers.lock().add(interest, scope, start, backlog);
+        Ok(Watch::of_changes(watcher))
     }
 
     /// Replaces everything: the first load, or a new one after history was lost.

@@ -140,6 +140,12 @@ impl CachedObject {
         Some(&labels[at].1)
     }
 
+    /// Returns the names and the JSON of those of the `members` that the object's metadata has.
+    pub(super) fn metadata(&self, members: &[&str]) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let all = scan::members(scan::from(&self.text, &["metadata"]).unwrap_or_default());
+        all.filter(move |(name, _)| members.iter().any(|member| member.as_bytes() == *name))
+    }
+
     /// The text of the scalar at a path (dots between names).
     pub fn field(&self, path: &str) -> Option<Cow<'_, str>> {
         if path == NODE_FIELD {

@@ -10,12 +10,10 @@ use super::CachedObject;
 use super::event::{CacheEvent, EventType};
 use super::replay::{Batches, ResumeError};
 use super::watcher::{Watcher, WatcherEvents};
-use crate::storage::scope::Scope;
 use crate::storage::store::Revision;
 
 /// A running watch. Dropping it ends it.
 pub(crate) struct Watch {
-    scope: Arc<Scope>,
     pub(super) existing: std::vec::IntoIter<Arc<CachedObject>>,
     /// The revision at which `existing` is the complete state. `None` once that was sent, or if no initial events were requested.
     pub(super) complete: Option<Revision>,
@@ -40,7 +38,6 @@ pub(crate) enum Change {
 impl Watch {
     /// Creates a watch that first sends the objects that exist at `revision`.
     pub(super) fn with_state(
-        scope: Arc<Scope>,
         watcher: Watcher,
         existing: Vec<Arc<CachedObject>>,
         revision: Revision,
@@ -48,13 +45,12 @@ impl Watch {
         Self {
             complete: Some(revision),
             existing: existing.into_iter(),
-            ..Self::of_changes(scope, watcher)
+            ..Self::of_changes(watcher)
         }
     }
 
-    pub(super) fn of_changes(scope: Arc<Scope>, watcher: Watcher) -> Self {
+    pub(super) fn of_changes(watcher: Watcher) -> Self {
         Self {
-            scope,
             existing: Vec::new().into_iter(),
             complete: None,
             watcher,
@@ -99,7 +95,7 @@ impl Watch {
             return Some(Change::Complete(revision));
         }
         while let Some(event) = self.events.pop_front() {
-            if let Some(event_type) = self.scope.change(&event) {
+            if let Some(event_type) = self.watcher.scope().change(&event) {
                 return Some(Change::Event(event, event_type));
             }
         }

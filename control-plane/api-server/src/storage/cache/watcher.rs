@@ -12,6 +12,7 @@ use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 
 use super::event::CacheEvent;
+use crate::storage::scope::Scope;
 use crate::storage::store::Revision;
 
 /// The maximum number of changes queued for one watcher.
@@ -23,7 +24,7 @@ const LAG_FACTOR: usize = 32;
 /// The number of changes that may be queued regardless of their size.
 const EVENTS_RETAINED: usize = 16;
 
-/// The index key by which the feed routes changes to a watcher. The watcher applies its selectors itself.
+/// The index key by which the feed routes changes to a watcher.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Interest {
     All,
@@ -47,6 +48,7 @@ struct Queue {
 struct Shared {
     queue: Mutex<Queue>,
     waker: AtomicWaker,
+    scope: Arc<Scope>,
     /// The revision up to which changes are skipped for this watcher.
     start: Revision,
 }
@@ -67,6 +69,10 @@ impl Watcher {
     /// Returns the revision after which this watcher receives changes.
     pub fn start(&self) -> Revision {
         self.0.start
+    }
+
+    pub fn scope(&self) -> &Scope {
+        &self.0.scope
     }
 
     pub fn allow_lag(&self) {
@@ -105,6 +111,7 @@ impl Watchers {
     pub fn add(
         &mut self,
         interest: Interest,
+        scope: Arc<Scope>,
         start: Revision,
         backlog: VecDeque<Arc<CacheEvent>>,
     ) -> Watcher {
@@ -121,6 +128,7 @@ impl Watchers {
         let shared = Arc::new(Shared {
             queue,
             waker: AtomicWaker::new(),
+            scope,
             start,
         });
         self.by_interest
@@ -173,9 +181,9 @@ impl Watchers {
 }
 
 impl Shared {
-    /// Queues an event for the watcher, and returns whether the watcher is still active.
+    /// Queues an event unless it is outside the watcher's scope, and returns whether the watcher is still active.
     fn push(&self, event: &Arc<CacheEvent>) -> bool {
-        if event.revision <= self.start {
+        if event.revision <= self.start || !self.scope.may_see(event) {
             return true;
         }
         let mut queue = self.queue.lock();

@@ -3,10 +3,14 @@
 use std::collections::BTreeSet;
 use std::task::{Context, Waker};
 
+use api_machinery::KindTable;
 use bytes::Bytes;
+use serde_json::{Value, json};
 
 use super::*;
 use crate::storage::cache::Change;
+use crate::storage::scope::ReadRevision;
+use crate::storage::selection::Selection;
 use crate::storage::store::Entry;
 
 /// Namespace names that are prefixes of each other, and whose next characters sort on either side of the slash.
@@ -137,4 +141,79 @@ fn a_reader_gets_the_changed_objects_or_else_a_full_list() {
     assert_eq!(since(None), all);
     cache.state.write().history = History::new(4);
     assert_eq!(since(Some(3)), all);
+}
+
+/// Writes each state of one Secret in turn, with `null` for its deletion. Returns what a watcher gets for each: the event's type, `-` if it
+/// is not woken, or `nothing` if it is woken in vain.
+fn woken(scope: Scope, states: &[Value]) -> String {
+    let cache = KindCache::new(SECRETS_PREFIX.into(), Layout::Whole, Arc::default(), 0);
+    let mut watch = cache.watch_from_now(Arc::new(scope), false);
+    let key = Bytes::from(format!("{SECRETS_PREFIX}n/a"));
+    let mut seen = Vec::new();
+    for (revision, state) in (1..).zip(states) {
+        let current = (!state.is_null()).then(|| Entry {
+            key: key.clone(),
+            value: state.to_string().into(),
+            create_revision: 1,
+            mod_revision: revision,
+            lease: 0,
+        });
+        cache.apply(&[StoreEvent {
+            key: key.clone(),
+            revision,
+            current,
+            previous: None,
+        }]);
+        let polled = watch.poll_more(&mut Context::from_waker(Waker::noop()));
+        seen.push(match watch.next_change() {
+            Some(Change::Event(_, event_type)) => event_type.as_str(),
+            _ if polled.is_ready() => "nothing",
+            _ => "-",
+        });
+    }
+    seen.join(" ")
+}
+
+#[test]
+fn selectors_are_applied_before_a_watcher_is_woken_unless_the_change_is_large() {
+    let secret = |app: &str, secret_type: &str, bytes: usize| {
+        let metadata = json!({"labels": {"app": app}, "annotations": {"a": "x".repeat(bytes)}});
+        json!({"metadata": metadata, "type": secret_type})
+    };
+    let states = [
+        secret("b", "t", 1),
+        secret("a", "t", 1),
+        secret("a", "t", 2),
+        secret("a", "u", 2),
+        secret("b", "u", 2),
+        secret("b", "u", 100_000),
+        secret("a", "t", 100_000),
+        Value::Null,
+    ];
+    let kinds = KindTable::builtin();
+    let kind = kinds.kind("", "Secret").expect("a known kind");
+    let selection = Selection::new(kind, "app=a", "type=t").expect("valid selectors");
+    let scope = Scope::new("n", Keys::in_namespace("n"), selection, ReadRevision::Any);
+    assert_eq!(
+        woken(scope, &states),
+        "- ADDED MODIFIED DELETED - nothing ADDED DELETED"
+    );
+}
+
+#[test]
+fn a_watcher_of_metadata_is_woken_only_for_its_members() {
+    let states = [
+        json!({"metadata": {"uid": "1"}}),
+        json!({"metadata": {"uid": "1", "labels": {"uid": "2"}}, "finalizers": ["a"]}),
+        json!({"metadata": {"uid": "1", "finalizers": ["a"]}}),
+        json!({"type": "x".repeat(100_000), "metadata": {"uid": "1", "finalizers": ["a"]}}),
+        json!({"metadata": {"uid": "1", "finalizers": ["b"]}}),
+        json!({"metadata": {"uid": "1"}}),
+        json!({"metadata": {"uid": "2"}}),
+        Value::Null,
+    ];
+    assert_eq!(
+        woken(Scope::of_metadata(&["uid", "finalizers"]), &states),
+        "ADDED - MODIFIED - MODIFIED MODIFIED MODIFIED DELETED"
+    );
 }
