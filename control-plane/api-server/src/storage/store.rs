@@ -196,6 +196,15 @@ pub trait Store: Send + Sync + 'static {
         from: Revision,
     ) -> Result<Box<dyn StoreWatch>, StoreError>;
 
+    /// Like [`Store::watch`], for a reader that holds the Secrets already. Events lack the previous states that would have to be decrypted.
+    async fn watch_for_cache(
+        &self,
+        range: KeyRange,
+        from: Revision,
+    ) -> Result<Box<dyn StoreWatch>, StoreError> {
+        self.watch(range, from).await
+    }
+
     /// A revision that includes every write acknowledged before this call, anywhere (ReadIndex), already applied here.
     async fn read_index(&self) -> Result<Revision, StoreError>;
 

@@ -238,7 +238,7 @@ impl Caches {
         *position = Some(at);
         let mut changes = self
             .store
-            .watch(KeyRange::prefix(STORAGE_ROOT.as_bytes()), at + 1)
+            .watch_for_cache(KeyRange::prefix(STORAGE_ROOT.as_bytes()), at + 1)
             .await?;
         loop {
             let batch = changes.next().await?;

@@ -288,6 +288,20 @@ impl Store for EncryptedStore {
         Ok(Box::new(DecryptedWatch {
             watch,
             store: self.clone(),
+            has_previous: true,
+        }))
+    }
+
+    async fn watch_for_cache(
+        &self,
+        range: KeyRange,
+        from: Revision,
+    ) -> Result<Box<dyn StoreWatch>, StoreError> {
+        let watch = self.inner().watch(range, from).await?;
+        Ok(Box::new(DecryptedWatch {
+            watch,
+            store: self.clone(),
+            has_previous: false,
         }))
     }
 
@@ -312,6 +326,8 @@ impl Store for EncryptedStore {
 struct DecryptedWatch {
     watch: Box<dyn StoreWatch>,
     store: EncryptedStore,
+    /// Whether the events of encrypted keys keep their previous states.
+    has_previous: bool,
 }
 
 #[async_trait]
@@ -319,6 +335,9 @@ impl StoreWatch for DecryptedWatch {
     async fn next(&mut self) -> Result<WatchBatch, StoreError> {
         let mut batch = self.watch.next().await?;
         for event in batch.events.iter_mut().filter(|e| is_encrypted(&e.key)) {
+            if !self.has_previous {
+                event.previous = None;
+            }
             for entry in [&mut event.current, &mut event.previous]
                 .into_iter()
                 .flatten()

@@ -259,3 +259,29 @@ async fn a_value_under_an_unknown_data_key_is_an_error_rather_than_missing() {
         "{error}"
     );
 }
+
+#[tokio::test]
+async fn only_the_watch_for_the_cache_lacks_the_previous_states_of_secrets() {
+    let master = master().await;
+    let store = &master.encrypted;
+    let from = store.read_index().await.expect("a revision") + 1;
+    for key in [SECRET, "/registry/events/ns/a"] {
+        put(store, key, "1").await;
+        put(store, key, "2").await;
+    }
+    let all = || KeyRange::prefix(b"/registry/");
+    for (watch, expect) in [
+        (store.watch(all(), from).await, ">1 1>2 >1 1>2"),
+        (store.watch_for_cache(all(), from).await, ">1 >2 >1 1>2"),
+    ] {
+        let (mut watch, mut seen) = (watch.expect("a watch"), Vec::new());
+        while seen.len() < 4 {
+            for event in watch.next().await.expect("a batch").events {
+                let [before, now] = [event.previous, event.current]
+                    .map(|entry| entry.map(|entry| entry.value).unwrap_or_default());
+                seen.push(format!("{}>{}", before.escape_ascii(), now.escape_ascii()));
+            }
+        }
+        assert_eq!(seen.join(" "), expect);
+    }
+}
