@@ -11,8 +11,9 @@ mod limits;
 
 use std::fmt::Display;
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
+use crate::lookup::member;
 use crate::schema::parse_json;
 use crate::status::{Reason, Status, StatusCause};
 pub use error::PatchError;
@@ -112,18 +113,47 @@ pub fn parse_merge_patch(body: &[u8]) -> Result<Value, Status> {
     }
 }
 
-/// Applies a merge patch: nulls delete, objects merge, everything else replaces.
+/// Applies a merge patch: nulls delete, objects merge, everything else replaces. What the patch deletes or replaces is not copied, and the
+/// remaining members keep their order.
 pub fn apply_merge_patch(object: &Value, patch: &Value) -> Value {
-    let mut patched = object.clone();
-    json_patch::merge(&mut patched, patch);
-    patched
+    let Value::Object(changes) = patch else {
+        return patch.clone();
+    };
+    let nothing = Map::new();
+    let members = object.as_object().unwrap_or(&nothing);
+    let mut patched = Map::with_capacity(members.len() + changes.len());
+    for (name, value) in members {
+        let value = match member(changes, name) {
+            None => value.clone(),
+            Some(Value::Null) => continue,
+            Some(change) => apply_merge_patch(value, change),
+        };
+        patched.insert(name.clone(), value);
+    }
+    for (name, change) in changes {
+        if !change.is_null() && member(members, name).is_none() {
+            patched.insert(name.clone(), apply_merge_patch(&Value::Null, change));
+        }
+    }
+    Value::Object(patched)
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
     use serde_json::json;
 
     use super::*;
+    use crate::lookup::tests::value;
+
+    proptest! {
+        #[test]
+        fn a_merge_patch_gives_the_same_object_as_a_merge_into_a_copy(object in value(), patch in value()) {
+            let mut copy = object.clone();
+            json_patch::merge(&mut copy, &patch);
+            prop_assert_eq!(apply_merge_patch(&object, &patch), copy);
+        }
+    }
 
     #[test]
     fn valid_patches_apply_and_invalid_ones_are_rejected() {

@@ -187,6 +187,9 @@ pub(crate) fn update_part(
 fn count_change(resource: &Resource, object: &mut Value, old: &Value) {
     use validation::GenerationPolicy;
 
+    if !resource.kind.generation {
+        return;
+    }
     let counts = match resource.strategy_options.generation {
         GenerationPolicy::Nothing => false,
         GenerationPolicy::DesiredAndLabels => {
@@ -197,7 +200,7 @@ fn count_change(resource: &Resource, object: &mut Value, old: &Value) {
             differs(resource, object, old)
         }
     };
-    if resource.kind.generation && counts {
+    if counts {
         object.set(&["metadata", "generation"], old.generation() + 1);
     }
 }
@@ -231,9 +234,9 @@ fn differs(resource: &Resource, object: &Value, old: &Value) -> bool {
         "status" => !resource.kind.has_status(),
         _ => true,
     };
-    let keys = new.keys().chain(old.keys()).filter(own);
-    keys.into_iter()
-        .any(|key| !api_machinery::same_option(new.get(key), old.get(key)))
+    let is_changed = |key: &String| !api_machinery::same_option(new.get(key), old.get(key));
+    new.keys().filter(own).any(is_changed)
+        || old.keys().filter(own).any(|key| !new.contains_key(key))
 }
 
 /// Checks the object's size limits. Runs before the kind's validation, so that the limits also bound the work of validation.
