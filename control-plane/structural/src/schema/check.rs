@@ -1,7 +1,7 @@
 //! Validates a value against its schema, with upstream's messages.
 //!
-//! Validation ratchets (KEP-4008): in an update, an invalid value passes if it equals the old value at the same location. Validating a
-//! valid value allocates nothing.
+//! Validation ratchets (KEP-4008): in an update, an invalid value passes if it equals the old value at the same location. So an
+//! update is first compared, and only its changes are validated.
 //!
 //! Upstream: `vendor/k8s.io/kube-openapi/pkg/validation/validate`.
 
@@ -10,7 +10,7 @@ mod number;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use api_machinery::{FieldError, FieldErrors, ListType, go_json, go_quote};
+use api_machinery::{FieldError, FieldErrors, ListType, go_json, go_quote, member, same};
 use serde_json::{Map, Value};
 
 use super::compiled::{Additional, Check, Child, Node, Types, list_key};
@@ -22,6 +22,8 @@ use super::path::Path;
 struct Old<'v> {
     value: &'v Value,
     node: &'v Node,
+    /// Whether unchanged values pass without being validated. That changes no verdict, but the counts by which failures are explained.
+    skips_unchanged: bool,
 }
 
 /// The result of validating a value. It counts the satisfied checks, to find the closest match among several alternatives.
@@ -29,6 +31,13 @@ struct Old<'v> {
 struct Outcome {
     valid: bool,
     fulfilled: u32,
+}
+
+impl Outcome {
+    const VALID: Outcome = Outcome {
+        valid: true,
+        fulfilled: 1,
+    };
 }
 
 /// Checks a value of the field `prefix` (empty for the whole object).
@@ -39,11 +48,36 @@ pub(super) fn check(
     prefix: &str,
     errors: &mut FieldErrors,
 ) {
+    let are_changes_valid = old.is_some_and(|old| {
+        let old = Old {
+            value: old,
+            node,
+            skips_unchanged: true,
+        };
+        check_location(node, value, Some(old), &Path::ROOT, None).valid
+    });
+    if !are_changes_valid {
+        check_whole(node, value, old, prefix, errors);
+    }
+}
+
+/// Validates every part of the value, and reports the failures. This defines the result of [`check`].
+fn check_whole(
+    node: &Node,
+    value: &Value,
+    old: Option<&Value>,
+    prefix: &str,
+    errors: &mut FieldErrors,
+) {
     if check_node(node, value, None, &Path::ROOT, None).valid {
         return;
     }
     let mut failures = Failures::new(prefix);
-    let old = old.map(|value| Old { value, node });
+    let old = old.map(|value| Old {
+        value,
+        node,
+        skips_unchanged: false,
+    });
     check_location(node, value, old, &Path::ROOT, Some(&mut failures));
     failures.report(errors);
 }
@@ -57,9 +91,12 @@ fn check_location(
     path: &Path<'_>,
     mut failures: Option<&mut Failures<'_>>,
 ) -> Outcome {
+    if old.is_some_and(|old| old.skips_unchanged && same(old.value, value)) {
+        return Outcome::VALID;
+    }
     let before = failures.as_ref().map_or(0, |failures| failures.len());
     let mut outcome = check_node(node, value, old, path, failures.as_deref_mut());
-    if !outcome.valid && old.is_some_and(|old| old.value == value) {
+    if !outcome.valid && old.is_some_and(|old| !old.skips_unchanged && old.value == value) {
         outcome.valid = true;
         if let Some(failures) = failures {
             failures.truncate(before);
@@ -81,10 +118,7 @@ fn check_node(
         old,
         path,
         failures,
-        outcome: Outcome {
-            valid: true,
-            fulfilled: 1,
-        },
+        outcome: Outcome::VALID,
         text_failed: false,
     };
     checker.run();
@@ -398,9 +432,9 @@ impl<'a> Checker<'a, '_, '_> {
             };
             let type_meta = self.path.is_root() && matches!(name.as_str(), "apiVersion" | "kind");
             let old = self.old.filter(|_| !type_meta).and_then(|old| {
-                let value = old.value.get(name)?;
+                let value = member(old.value.as_object()?, name)?;
                 let node = old.node.child(name).node()?;
-                Some(Old { value, node })
+                Some(Old { value, node, ..old })
             });
             let part = check_location(node, value, old, &path, self.failures.as_deref_mut());
             self.merge(part);
@@ -495,6 +529,7 @@ impl<'a> Checker<'a, '_, '_> {
 /// The old items of a list whose items have keys.
 struct OldItems<'v> {
     node: &'v Node,
+    skips_unchanged: bool,
     keys: &'v [String],
     by_key: HashMap<String, &'v Value>,
 }
@@ -513,6 +548,7 @@ fn old_items(old: Old<'_>) -> Option<OldItems<'_>> {
     let keyed = items.filter_map(|item| Some((key_text(&old.node.keys, item.as_object()?), item)));
     Some(OldItems {
         node: old.node.items.as_deref()?,
+        skips_unchanged: old.skips_unchanged,
         keys: &old.node.keys,
         by_key: keyed.collect(),
     })
@@ -524,6 +560,10 @@ impl<'v> OldItems<'v> {
         Some(Old {
             value,
             node: self.node,
+            skips_unchanged: self.skips_unchanged,
         })
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,65 @@
+//! Tests that validating only the changes of an update gives the errors of validating all of it.
+
+use proptest::collection::vec;
+use proptest::option::of;
+use proptest::prelude::*;
+use serde_json::json;
+
+use super::*;
+use crate::Schema;
+
+/// Generates the schemas of a pair of numbers. Under `oneOf` and `not`, a value that ratchets can make its parent invalid.
+fn pair_schema() -> impl Strategy<Value = Value> {
+    let small = |name: &str| json!({"properties": {name: {"maximum": 0}}});
+    prop::sample::select(vec![
+        json!({}),
+        json!({"required": ["a"]}),
+        json!({"anyOf": [small("a"), small("b")]}),
+        json!({"oneOf": [small("a"), small("b")]}),
+        json!({"allOf": [small("a"), small("b")]}),
+        json!({"not": small("a")}),
+    ])
+    .prop_map(|mut schema| {
+        let number = json!({"type": "integer", "maximum": 1});
+        schema["type"] = "object".into();
+        schema["properties"] = json!({"a": number, "b": number});
+        schema
+    })
+}
+
+fn pair() -> impl Strategy<Value = Value> {
+    (of(0..3), 0..3).prop_map(|(a, b)| match a {
+        Some(a) => json!({"a": a, "b": b}),
+        None => json!({"b": b}),
+    })
+}
+
+fn object() -> impl Strategy<Value = Value> {
+    (pair(), vec(pair(), 0..3), vec(pair(), 0..2))
+        .prop_map(|(one, keyed, atomic)| json!({"one": one, "keyed": keyed, "atomic": atomic}))
+}
+
+proptest! {
+    #[test]
+    fn skipping_unchanged_values_changes_no_error(
+        pair in pair_schema(),
+        old in object(),
+        other in object(),
+        changed in vec("one|keyed|atomic", 0..3),
+    ) {
+        let schema = Schema::of_document(&json!({"type": "object", "properties": {
+            "one": pair,
+            "keyed": {"type": "array", "items": pair, "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["b"]},
+            "atomic": {"type": "array", "items": pair},
+        }}));
+        let mut new = old.clone();
+        for name in &changed {
+            new[name] = other[name].clone();
+        }
+        let (mut quick, mut whole) = (FieldErrors::new(), FieldErrors::new());
+        check(schema.node(), &new, Some(&old), "", &mut quick);
+        check_whole(schema.node(), &new, Some(&old), "", &mut whole);
+        let texts = |errors: &FieldErrors| Vec::from_iter(errors.iter().map(ToString::to_string));
+        prop_assert_eq!(texts(&quick), texts(&whole));
+    }
+}
