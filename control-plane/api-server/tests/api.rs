@@ -30,6 +30,8 @@ mod shutdown;
 mod stale_writes;
 #[path = "api/stored.rs"]
 mod stored;
+#[path = "api/unparsed.rs"]
+mod unparsed;
 #[path = "api/versions.rs"]
 mod versions;
 #[path = "api/watch_resume.rs"]

@@ -2,17 +2,31 @@
 
 use std::borrow::Cow;
 
-use api_machinery::{
-    ObjectExt, ObjectMutExt, Status, managed_fields_after_create, managed_fields_after_update,
-    parse_stored, same, scan,
-};
+use api_machinery::{ObjectExt, ObjectMutExt, Status, parse_stored, same, scan};
 use bytes::Bytes;
 use serde_json::Value;
 
 use crate::endpoints::Context;
 use crate::handlers::field_manager::{MANAGED_FIELDS, as_author};
 use crate::registry::Resource;
-use crate::registry::types::typed;
+
+/// Returns whether parts of the resource's objects may stay text. A custom resource that is converted needs its whole metadata.
+fn allows_text(resource: &Resource) -> bool {
+    if resource.kind.is_custom() {
+        resource.conversion.is_none() && resource.view.is_none()
+    } else {
+        resource.types.id().is_some()
+    }
+}
+
+/// Returns whether all managers in the `list` wrote the request's version. Custom resources often have managers of older versions, whose
+/// entries cannot be edited as text.
+fn has_one_version(resource: &Resource, list: &[u8]) -> bool {
+    scan::items(list).all(|entry| {
+        let version = scan::find(entry, &["apiVersion"]).and_then(scan::text);
+        version.is_some_and(|version| version == resource.api_version)
+    })
+}
 
 /// Members of `spec` that a request cannot change, and that neither validation nor a built-in admission plugin reads for it.
 fn unread(cx: &Context, resource: &Resource) -> &'static [&'static str] {
@@ -21,6 +35,7 @@ fn unread(cx: &Context, resource: &Resource) -> &'static [&'static str] {
         subresource => subresource,
     };
     match (&*resource.kind.plural, action) {
+        _ if resource.kind.is_custom() => &[],
         ("pods", "binding" | "delete" | "deletecollection") => {
             &["containers", "initContainers", "tolerations", "volumes"]
         }
@@ -38,11 +53,16 @@ pub(crate) struct Unparsed<'a> {
 }
 
 impl<'a> Unparsed<'a> {
-    /// Splits a stored object of a built-in kind into its parsed value and its unparsed parts. Returns `None` if it has no `managedFields`.
+    /// Splits a stored object into its parsed value and its unparsed parts. Returns `None` if it must be parsed whole.
     pub fn split(cx: &Context, resource: &Resource, stored: &'a [u8]) -> Option<(Value, Self)> {
-        resource.types.id()?;
+        if !allows_text(resource) {
+            return None;
+        }
         let (list, mut rest) =
             scan::take_managed_fields(stored).filter(|(list, _)| list.starts_with(b"["))?;
+        if resource.kind.is_custom() && !has_one_version(resource, list) {
+            return None;
+        }
         let (names, mut spec) = (unread(cx, resource), Vec::new());
         if !names.is_empty() {
             rest = replace_in_spec(&rest, |name, value| {
@@ -66,12 +86,14 @@ impl<'a> Unparsed<'a> {
     /// Computes a new object's `managedFields` as text, like [`created`](super::field_manager::created). Returns `None` if that function
     /// must be used instead.
     pub fn created(cx: &Context, resource: &Resource, object: &mut Value) -> Option<Self> {
-        let id = resource.types.id()?;
-        if object.field(&MANAGED_FIELDS).is_some() || object.map(&["metadata"]).is_none() {
+        if !allows_text(resource)
+            || object.field(&MANAGED_FIELDS).is_some()
+            || object.map(&["metadata"]).is_none()
+        {
             return None;
         }
         let list = as_author(cx, resource, None, |author| {
-            managed_fields_after_create(&typed(author, id), object)
+            resource.types.track_created(author, object)
         })?;
         object.set(&MANAGED_FIELDS, Value::Null);
         Some(Self {
@@ -89,7 +111,7 @@ impl<'a> Unparsed<'a> {
         current: &Value,
         object: &mut Value,
     ) -> Option<bool> {
-        let (id, list) = (resource.types.id()?, self.managed_fields.as_deref()?);
+        let list = self.managed_fields.as_deref()?;
         let is_stored = |sent: &Value| {
             serde_json::to_vec(sent).is_ok_and(|sent| sent == list)
                 || parse_stored(list).is_some_and(|list| same(&list, sent))
@@ -100,7 +122,7 @@ impl<'a> Unparsed<'a> {
         object.remove_field(&MANAGED_FIELDS);
         self.set_nulls(object);
         let after = as_author(cx, resource, None, |author| {
-            managed_fields_after_update(&typed(author, id), list, current, object)
+            resource.types.track_updated(author, list, current, object)
         })?;
         let is_unchanged = after == list;
         if let Cow::Owned(after) = after {

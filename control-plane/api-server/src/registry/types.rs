@@ -4,12 +4,14 @@
 
 mod schema_node;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use api_machinery::{
     ApplyError, DecodeError, EmptyField, FieldManager, FieldSet, Form, ObjectType, Schema,
     StrategicMergeError, StrictError, TypeId, Versions, apply, apply_defaults,
-    decode_reporting_empty, merge_configuration, strategic_merge, update_managed_fields,
+    decode_reporting_empty, managed_fields_after_create, managed_fields_after_update,
+    merge_configuration, strategic_merge, update_managed_fields,
 };
 use serde_json::Value;
 use structural::{Scale, Version};
@@ -161,12 +163,38 @@ impl Types {
             }
         }
     }
+
+    /// Returns a new object's `managedFields` as JSON, or `None` if [`Self::track`] must compute them.
+    pub fn track_created(&self, author: &ManagerOptions<'_>, new: &Value) -> Option<Vec<u8>> {
+        match self {
+            Self::BuiltIn(id, _) => managed_fields_after_create(&typed(author, (*id)?), new),
+            Self::Custom(version) => {
+                managed_fields_after_create(&typed(author, CustomType(&version.schema)), new)
+            }
+        }
+    }
+
+    /// Returns the JSON `list` of an object's `managedFields` as an update changes it, or `None` if [`Self::track`] must compute it.
+    pub fn track_updated<'l>(
+        &self,
+        author: &ManagerOptions<'_>,
+        list: &'l [u8],
+        live: &Value,
+        new: &Value,
+    ) -> Option<Cow<'l, [u8]>> {
+        match self {
+            Self::BuiltIn(id, _) => {
+                managed_fields_after_update(&typed(author, (*id)?), list, live, new)
+            }
+            Self::Custom(version) => {
+                let writer = typed(author, CustomType(&version.schema));
+                managed_fields_after_update(&writer, list, live, new)
+            }
+        }
+    }
 }
 
-pub(crate) fn typed<'a, T: ObjectType>(
-    author: &'a ManagerOptions<'a>,
-    object_type: T,
-) -> FieldManager<'a, T>
+fn typed<'a, T: ObjectType>(author: &'a ManagerOptions<'a>, object_type: T) -> FieldManager<'a, T>
 where
     ManagerVersions<'a>: Versions<T>,
 {

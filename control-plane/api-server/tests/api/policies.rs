@@ -13,14 +13,20 @@ fn map(name: &str, data: Value) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data})
 }
 
-fn constraints(group: &str, resource: &str) -> Value {
+pub(super) fn constraints(group: &str, resource: &str) -> Value {
     json!({"resourceRules": [
         {"apiGroups": [group], "apiVersions": ["*"], "operations": ["*"], "resources": [resource]},
     ]})
 }
 
 /// Creates and binds a policy, which matches ConfigMaps unless its spec says otherwise.
-async fn enforce(cluster: &Cluster, kind: &str, name: &str, mut spec: Value, mut binding: Value) {
+pub(super) async fn enforce(
+    cluster: &Cluster,
+    kind: &str,
+    name: &str,
+    mut spec: Value,
+    mut binding: Value,
+) {
     if spec["matchConstraints"].is_null() {
         spec["matchConstraints"] = constraints("", "configmaps");
     }
