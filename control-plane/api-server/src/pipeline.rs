@@ -34,7 +34,7 @@ use crate::endpoints::connection::ConnectionGuard;
 use crate::endpoints::negotiation::{Accepted, BodyFormat, body_format};
 use crate::endpoints::options::{Query, is_pretty};
 use crate::endpoints::origin::Origin;
-use crate::endpoints::{Context, Request, Response, deadline, protobuf};
+use crate::endpoints::{Context, Request, Response, deadline, protobuf, render};
 use crate::handlers::authorization::require;
 use crate::handlers::{Core, nonresource, subresources, verbs, work_estimator};
 use crate::metrics::{RequestTimer, authentication};
@@ -354,10 +354,26 @@ impl Core {
                 .resource(&info.group, &info.version, &info.resource)?;
             return protobuf::decode(body, &resource.api_version, &resource.kind.kind).ok();
         }
-        let json = api_machinery::parse_json(body)
+        let mut json = api_machinery::parse_json(body)
             .ok()
             .map(|parsed| parsed.value);
+        if cx.lacks_spec()
+            && let Some(Value::Object(object)) = &mut json
+        {
+            object.extend(self.cached_spec(info).map(|spec| ("spec".into(), spec)));
+        }
         json.or_else(|| Some(crate::endpoints::yaml::parse(body).ok()?.0))
+    }
+
+    /// Returns the `spec` of the object that a request names, in the request's version.
+    fn cached_spec(&self, info: &RequestInfo) -> Option<Value> {
+        let resource = self
+            .registry
+            .resource(&info.group, &info.version, &info.resource)?;
+        let key = resource.key(&info.namespace, &info.name);
+        let cached = resource.cache.as_ref()?.get(&key)?;
+        let mut object = render::served(&resource, &cached.json()).ok()?;
+        object.get_mut("spec").map(Value::take)
     }
 }
 

@@ -28,6 +28,8 @@ mod server;
 mod shutdown;
 #[path = "api/stale_writes.rs"]
 mod stale_writes;
+#[path = "api/status_only.rs"]
+mod status_only;
 #[path = "api/stored.rs"]
 mod stored;
 #[path = "api/unparsed.rs"]

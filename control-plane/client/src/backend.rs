@@ -57,6 +57,9 @@ pub enum Verb {
     Delete,
 }
 
+/// The media type of an in-process update of a status whose object lacks its `spec`. Admission and the audit log see the stored `spec`.
+pub const WITHOUT_SPEC: &str = "application/json;spec=stored";
+
 /// One in-process request, with the same parts as an HTTP request.
 #[derive(Clone, Debug)]
 pub struct Call {
@@ -64,7 +67,7 @@ pub struct Call {
     pub verb: Verb,
     /// Path and query, e.g. `/api/v1/namespaces/default/pods?limit=5`.
     pub path: String,
-    /// Media type of the body; only a patch needs one other than `application/json`.
+    /// Media type of the body; `application/json`, except for a patch and for [`WITHOUT_SPEC`].
     pub content_type: &'static str,
     pub body: Bytes,
     /// The leadership term under which the writer acts. The store rejects the write if that term has ended.

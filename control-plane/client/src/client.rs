@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::backend::{Backend, Call, User, Verb};
+use crate::backend::{Backend, Call, User, Verb, WITHOUT_SPEC};
 use crate::read::read;
 
 /// Any built-in kind with ordinary metadata.
@@ -179,6 +179,25 @@ impl Client {
             .await
     }
 
+    /// Gives the object a new status, and fails with a conflict if it has changed. This sends only metadata and status, and does not parse
+    /// the response.
+    pub async fn replace_status<K: Kind>(
+        &self,
+        object: &K,
+        status: &impl Serialize,
+    ) -> Result<Bytes, Status> {
+        let metadata = object.metadata();
+        let name = metadata.name.as_deref().unwrap_or_default();
+        let path = path::<K>(metadata.namespace.as_deref(), name, "status");
+        let body = encode::<K, _>(&WithoutSpec {
+            api_version: K::API_VERSION,
+            kind: K::KIND,
+            metadata,
+            status,
+        })?;
+        self.raw(Verb::Put, path, WITHOUT_SPEC, body).await
+    }
+
     /// Patches an object or one of its subresources. `subresource` is empty for the object itself.
     pub async fn patch<K: Kind>(
         &self,
@@ -187,6 +206,18 @@ impl Client {
         subresource: &str,
         patch: &Patch,
     ) -> Result<K, Status> {
+        let response = self.send_patch::<K>(namespace, name, subresource, patch);
+        decode::<K>(&response.await?)
+    }
+
+    /// Patches like [`Client::patch`], and does not parse the response.
+    pub async fn send_patch<K: Kind>(
+        &self,
+        namespace: Option<&str>,
+        name: &str,
+        subresource: &str,
+        patch: &Patch,
+    ) -> Result<Bytes, Status> {
         let mut path = path::<K>(namespace, name, subresource);
         let (content_type, body) = match patch {
             Patch::Json(body) => ("application/json-patch+json", body),
@@ -197,11 +228,8 @@ impl Client {
                 ("application/apply-patch+yaml", object)
             }
         };
-        decode::<K>(
-            &self
-                .raw(Verb::Patch, path, content_type, body.to_string().into())
-                .await?,
-        )
+        self.raw(Verb::Patch, path, content_type, body.to_string().into())
+            .await
     }
 
     pub async fn delete<K: Kind>(
@@ -299,6 +327,15 @@ impl Client {
 #[derive(Deserialize)]
 struct Items<K> {
     items: Vec<K>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct WithoutSpec<'a, S> {
+    api_version: &'static str,
+    kind: &'static str,
+    metadata: &'a ObjectMeta,
+    status: &'a S,
 }
 
 fn encode<K: Kind, B: Serialize>(body: &B) -> Result<Bytes, Status> {

@@ -24,7 +24,7 @@ mod read;
 mod reader;
 pub mod storage;
 
-pub use backend::{Backend, Call, RawEvent, User, Verb, WatchStream};
+pub use backend::{Backend, Call, RawEvent, User, Verb, WITHOUT_SPEC, WatchStream};
 pub use client::{
     Client, DeleteOptions, Kind, Patch, Propagation, escape, is_already_exists, is_conflict,
     is_invalid, is_not_found,

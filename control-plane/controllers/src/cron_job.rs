@@ -119,7 +119,7 @@ impl Controller for CronJobController {
         self.sync_active(&mut cron_job, &jobs).await?;
         let result = self.start_due(key, &mut cron_job).await;
         if cron_job.status != cached.status {
-            self.context.client.update_status(&cron_job).await?;
+            self.context.client.replace(&cron_job, "status").await?;
         }
         result.and(cleaned)
     }

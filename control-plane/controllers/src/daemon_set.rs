@@ -368,11 +368,7 @@ impl DaemonSetController {
             status.observed_generation = set.status.as_ref().and_then(|s| s.observed_generation);
         }
         if set.status.as_ref() != Some(&status) {
-            let changed = DaemonSet {
-                status: Some(status.clone()),
-                ..set.clone()
-            };
-            self.context.client.update_status(&changed).await?;
+            self.context.client.replace_status(set, &status).await?;
         }
         Ok(())
     }

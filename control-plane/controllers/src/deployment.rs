@@ -464,11 +464,8 @@ impl DeploymentController {
             self.queue.add_after(key.clone(), wait);
         }
         if is_news {
-            let changed = Deployment {
-                status: Some(status),
-                ..deployment.clone()
-            };
-            self.context.client.replace(&changed, "status").await?;
+            let client = &self.context.client;
+            client.replace_status(deployment, &status).await?;
         }
         self.postponed.forget(&key);
         Ok(())

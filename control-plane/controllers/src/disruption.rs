@@ -223,11 +223,7 @@ impl DisruptionController {
         if budget.status.as_ref() == Some(&status) {
             return Ok(());
         }
-        let changed = PodDisruptionBudget {
-            status: Some(status),
-            ..budget.clone()
-        };
-        self.context.client.update_status(&changed).await?;
+        self.context.client.replace_status(budget, &status).await?;
         Ok(())
     }
 

@@ -248,7 +248,7 @@ impl JobController {
         match self
             .context
             .client
-            .patch::<Pod>(Some(pod.namespace()), pod.name(), "", &patch)
+            .send_patch::<Pod>(Some(pod.namespace()), pod.name(), "", &patch)
             .await
         {
             Err(status) if !is_not_found(&status) => Err(status.into()),

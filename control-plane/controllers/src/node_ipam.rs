@@ -138,7 +138,7 @@ impl Controller for NodeIpam {
         match self
             .context
             .client
-            .patch::<Node>(None, node.name(), "", &patch)
+            .send_patch::<Node>(None, node.name(), "", &patch)
             .await
         {
             Ok(_) => Ok(()),

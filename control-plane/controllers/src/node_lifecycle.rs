@@ -241,7 +241,7 @@ impl NodeLifecycle {
             let patch = Patch::Strategic(json!({"metadata": {"labels": labels}}));
             self.context
                 .client
-                .patch::<Node>(None, node.name(), "", &patch)
+                .send_patch::<Node>(None, node.name(), "", &patch)
                 .await?;
         }
         Ok(())
@@ -270,7 +270,7 @@ impl NodeLifecycle {
             condition.status = "False".into();
             condition.last_transition_time = Some(Time(now));
         }
-        match self.context.client.update_status(&changed).await {
+        match self.context.client.replace(&changed, "status").await {
             Ok(_) => self.context.recorder.record(
                 pod,
                 EventType::Warning,
@@ -299,7 +299,7 @@ impl NodeLifecycle {
         match self
             .context
             .client
-            .patch::<Node>(None, &key.name, "", &patch)
+            .send_patch::<Node>(None, &key.name, "", &patch)
             .await
         {
             Err(status) if !is_not_found(&status) => Err(status.into()),

@@ -232,7 +232,7 @@ impl PodGc {
             match self
                 .context
                 .client
-                .patch::<Pod>(namespace, pod.name(), "status", &Patch::Strategic(patch))
+                .send_patch::<Pod>(namespace, pod.name(), "status", &Patch::Strategic(patch))
                 .await
             {
                 Err(status) if is_not_found(&status) => return Ok(()),

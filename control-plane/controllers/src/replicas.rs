@@ -173,8 +173,8 @@ impl<K: Replicated> Controller for ReplicaController<K> {
         let current = owner.status();
         let may_wait = is_transient(&current, &status, owner.replicas());
         if !self.batcher.postpones(key, may_wait) && status != current {
-            let changed = owner.with_status(status.clone());
-            self.context.client.replace(&changed, "status").await?;
+            let own = K::own_status(status.clone());
+            self.context.client.replace_status(owner, &own).await?;
         }
         // Also after a failure: its retry may be many minutes away.
         let min_ready_seconds = owner.min_ready_seconds();

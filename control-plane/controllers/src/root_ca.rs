@@ -57,10 +57,15 @@ impl Controller for RootCa {
             return Ok(());
         };
         if current.is_some() {
-            self.context.client.update(&map).await?;
+            self.context.client.replace(&map, "").await?;
             return Ok(());
         }
-        match self.context.client.create(Some(&key.name), &map).await {
+        match self
+            .context
+            .client
+            .post::<ConfigMap>(Some(&key.name), "", "", &map)
+            .await
+        {
             Err(status) if !is_already_exists(&status) && !is_namespace_terminating(&status) => {
                 Err(status.into())
             }

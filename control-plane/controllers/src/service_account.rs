@@ -88,7 +88,12 @@ impl Controller for ServiceAccounts {
             },
             ..ServiceAccount::default()
         };
-        match self.context.client.create(Some(&key.name), &account).await {
+        match self
+            .context
+            .client
+            .post::<ServiceAccount>(Some(&key.name), "", "", &account)
+            .await
+        {
             Err(status) if !is_already_exists(&status) && !is_namespace_terminating(&status) => {
                 Err(status.into())
             }

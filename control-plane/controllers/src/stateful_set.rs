@@ -164,7 +164,7 @@ impl StatefulSetController {
                 let mut set = set.clone();
                 set.status.get_or_insert_default().collision_count =
                     Some(collision_count.unwrap_or(0).saturating_add(1));
-                self.context.client.update_status(&set).await?;
+                self.context.client.replace(&set, "status").await?;
                 return Err(Error::NotReady(format!(
                     "the hash of {}'s template collides",
                     set.name()
@@ -204,7 +204,7 @@ impl StatefulSetController {
             Action::FixIdentity(pod) => {
                 let mut fixed = (**pod).clone();
                 identity::label(&mut fixed, ordinal(set, pod).unwrap_or(0));
-                let updated = self.context.client.update(&fixed).await;
+                let updated = self.context.client.replace(&fixed, "").await;
                 self.recorded("Update", set, pod, updated.map(drop).map_err(Error::Api))
             }
             Action::FixClaims { pod, condemned } => {
@@ -262,7 +262,10 @@ impl StatefulSetController {
             return self.recorded("Create", set, &pod, Err(error));
         }
         let client = &self.context.client;
-        match client.create(Some(set.namespace()), &pod).await {
+        match client
+            .post::<Pod>(Some(set.namespace()), "", "", &pod)
+            .await
+        {
             Err(status) if is_namespace_terminating(&status) => Ok(()),
             Err(status) if is_already_exists(&status) => Err(status.into()),
             created => self.recorded("Create", set, &pod, created.map(drop).map_err(Error::Api)),
@@ -348,7 +351,7 @@ impl StatefulSetController {
                     let recorder = &self.context.recorder;
                     recorder.record_for(set, EventType::Warning, "ConflictingController", message);
                 }
-                self.context.client.update(&changed).await?;
+                self.context.client.replace(&changed, "").await?;
             }
         }
         Ok(())

@@ -157,7 +157,10 @@ pub(crate) async fn delete_disrupted(
 ) -> Outcome {
     let (namespace, name) = (Some(pod.namespace()), pod.name());
     let patch = Patch::Strategic(disruption_target(pod, reason, now));
-    match client.patch::<Pod>(namespace, name, "status", &patch).await {
+    match client
+        .send_patch::<Pod>(namespace, name, "status", &patch)
+        .await
+    {
         Err(status) if is_not_found(&status) => return Ok(()),
         result => result?,
     };

@@ -65,7 +65,7 @@ impl Controller for Ttl {
         match self
             .context
             .client
-            .patch::<Node>(None, &key.name, "", &Patch::Strategic(patch))
+            .send_patch::<Node>(None, &key.name, "", &Patch::Strategic(patch))
             .await
         {
             Err(status) if !is_not_found(&status) => Err(status.into()),

@@ -74,7 +74,9 @@ impl Shared {
         let patch = Patch::Strategic(json!({"status": status}));
         let (namespace, name) = (pod.key.namespace(), &pod.key.name);
         let client = &self.handle.client;
-        let response = client.patch::<Pod>(namespace, name, "status", &patch).await;
+        let response = client
+            .send_patch::<Pod>(namespace, name, "status", &patch)
+            .await;
         if let Err(status) = response
             && !status.is_not_found()
         {

@@ -79,6 +79,13 @@ impl Context {
         }
     }
 
+    /// Returns whether this is a controller's update of a status that leaves it to the server to add the object's `spec`.
+    pub fn lacks_spec(&self) -> bool {
+        self.origin.remote.is_none()
+            && self.info.subresource == "status"
+            && self.content_type() == api_client::WITHOUT_SPEC
+    }
+
     pub fn content_type(&self) -> &str {
         self.headers
             .get(CONTENT_TYPE)

@@ -42,7 +42,9 @@ impl Sink for ClientSink {
 
     async fn patch(&self, namespace: &str, name: &str, patch: Value) -> Result<(), WriteError> {
         let patch = Patch::Merge(patch);
-        let patched = self.0.patch::<Event>(Some(namespace), name, "", &patch);
+        let patched = self
+            .0
+            .send_patch::<Event>(Some(namespace), name, "", &patch);
         patched.await.map(drop).map_err(failed)
     }
 

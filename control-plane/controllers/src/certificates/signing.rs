@@ -100,7 +100,7 @@ impl Controller for Signing {
                 status.certificate = Some(ByteString(certificate.into_bytes()));
             }
         }
-        self.context.client.update_status(&changed).await?;
+        self.context.client.replace(&changed, "status").await?;
         Ok(())
     }
 }

@@ -120,7 +120,7 @@ impl Controller for PodClaims {
             let patch = json!({"metadata": {"uid": pod.uid()}, "status": {"resourceClaimStatuses": statuses}});
             let (client, patch) = (&self.context.client, Patch::Strategic(patch));
             client
-                .patch::<Pod>(key.namespace(), &key.name, "status", &patch)
+                .send_patch::<Pod>(key.namespace(), &key.name, "status", &patch)
                 .await?;
         }
         match node_name(&pod) {
@@ -219,7 +219,7 @@ impl PodClaims {
             {
                 let mut claim = ResourceClaim::clone(&claim);
                 reserve_for(&mut claim, pod);
-                self.context.client.update_status(&claim).await?;
+                self.context.client.replace(&claim, "status").await?;
             }
         }
         Ok(())

@@ -81,7 +81,7 @@ impl Controller for StaleDisruptions {
                 ..PodCondition::default()
             };
         }
-        match self.context.client.update_status(&changed).await {
+        match self.context.client.replace(&changed, "status").await {
             Err(status) if !is_not_found(&status) => Err(status.into()),
             _ => Ok(()),
         }

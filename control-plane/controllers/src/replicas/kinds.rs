@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{
     PodTemplateSpec, ReplicationController, ReplicationControllerCondition,
     ReplicationControllerStatus,
 };
+use serde::Serialize;
 
 use crate::error::Outcome;
 use crate::support::Selector;
@@ -17,7 +18,8 @@ pub(super) trait Replicated: Kind {
     fn selector(&self) -> Outcome<Selector>;
     fn template(&self) -> Option<&PodTemplateSpec>;
     fn status(&self) -> ReplicaSetStatus;
-    fn with_status(&self, status: ReplicaSetStatus) -> Self;
+    /// Converts a status to the kind's own type.
+    fn own_status(status: ReplicaSetStatus) -> impl Serialize + Send + Sync;
     /// Whether the status has a place for `terminatingReplicas`.
     const COUNTS_TERMINATING: bool;
 }
@@ -40,11 +42,8 @@ impl Replicated for ReplicaSet {
     fn status(&self) -> ReplicaSetStatus {
         self.status.clone().unwrap_or_default()
     }
-    fn with_status(&self, status: ReplicaSetStatus) -> Self {
-        Self {
-            status: Some(status),
-            ..self.clone()
-        }
+    fn own_status(status: ReplicaSetStatus) -> impl Serialize + Send + Sync {
+        status
     }
 }
 
@@ -90,7 +89,7 @@ impl Replicated for ReplicationController {
             terminating_replicas: None,
         }
     }
-    fn with_status(&self, status: ReplicaSetStatus) -> Self {
+    fn own_status(status: ReplicaSetStatus) -> impl Serialize + Send + Sync {
         let condition = |c: ReplicaSetCondition| ReplicationControllerCondition {
             last_transition_time: c.last_transition_time,
             message: c.message,
@@ -98,7 +97,7 @@ impl Replicated for ReplicationController {
             status: c.status.unwrap_or_default(),
             type_: c.type_.unwrap_or_default(),
         };
-        let status = ReplicationControllerStatus {
+        ReplicationControllerStatus {
             available_replicas: status.available_replicas,
             conditions: status
                 .conditions
@@ -107,10 +106,6 @@ impl Replicated for ReplicationController {
             observed_generation: status.observed_generation,
             ready_replicas: status.ready_replicas,
             replicas: status.replicas,
-        };
-        Self {
-            status: Some(status),
-            ..self.clone()
         }
     }
 }

@@ -200,7 +200,10 @@ mod tests {
             (Some("FailedCreate"), Some("quota"))
         );
         let healed = calculate_status(
-            &set.with_status(status),
+            &ReplicaSet {
+                status: Some(status),
+                ..set
+            },
             &pods(3, 3),
             0,
             None,

@@ -79,7 +79,7 @@ impl ManagedSlices {
         let (client, namespace) = (&self.client, service.namespace());
         for slice in &actions.create {
             self.expectations.expect_creations(service, 1);
-            if let Err(status) = client.create(namespace, slice).await {
+            if let Err(status) = client.post::<EndpointSlice>(namespace, "", "", slice).await {
                 self.expectations.creation_observed(service);
                 return if is_namespace_terminating(&status) {
                     Ok(())

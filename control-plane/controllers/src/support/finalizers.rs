@@ -15,7 +15,10 @@ pub(crate) async fn set_finalizer<K: Kind>(
     if object.has_finalizer(finalizer) == wanted {
         return Ok(());
     }
-    match client.update(&changed(object, finalizer, wanted)).await {
+    match client
+        .replace(&changed(object, finalizer, wanted), "")
+        .await
+    {
         Err(status) if !is_not_found(&status) => Err(status.into()),
         _ => Ok(()),
     }

@@ -84,7 +84,10 @@ async fn evict(
     }));
     let client = &handle.client;
     // A victim that is gone, or was replaced by a pod of the same name, needs no eviction.
-    match client.patch::<Pod>(namespace, name, "status", &patch).await {
+    match client
+        .send_patch::<Pod>(namespace, name, "status", &patch)
+        .await
+    {
         Err(status) if status.is_not_found() || status.is_conflict() => return Ok(()),
         response => response.map_err(failed)?,
     };
@@ -107,7 +110,7 @@ async fn evict(
 async fn withdraw(handle: &Handle, key: &ObjectKey) {
     let patch = Patch::Merge(json!({"status": {"nominatedNodeName": null}}));
     let client = &handle.client;
-    let response = client.patch::<Pod>(key.namespace(), &key.name, "status", &patch);
+    let response = client.send_patch::<Pod>(key.namespace(), &key.name, "status", &patch);
     if let Err(status) = response.await
         && !status.is_not_found()
     {

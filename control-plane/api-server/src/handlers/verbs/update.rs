@@ -11,7 +11,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use parking_lot::Mutex;
 use serde_json::Value;
-use validation::SubresourceUpdate;
+use validation::{SubresourceUpdate, copy_field};
 
 use super::delete_steps;
 use crate::endpoints::body::RequestBody;
@@ -116,8 +116,11 @@ pub(crate) async fn replace_object(
     let decoded = Mutex::new(Some(decode()?));
     let object = || decoded.lock().take().map_or_else(decode, Ok);
     let change = |current: &Value| {
-        let object = object()?;
+        let mut object = object()?;
         preconditions::check_stored(resource, &object, current, Field::Uid)?;
+        if cx.lacks_spec() {
+            copy_field(&mut object, current, &["spec"]);
+        }
         Ok(path.narrowed(object, current))
     };
     let update = || update_object(core, cx, resource, path, Change::Update(&change), dry_run);

@@ -183,7 +183,7 @@ impl DeviceTaintEviction {
             };
             self.context
                 .client
-                .patch::<DeviceTaintRule>(None, &key.name, "status", &patch)
+                .send_patch::<DeviceTaintRule>(None, &key.name, "status", &patch)
                 .await?;
         }
         Ok(())

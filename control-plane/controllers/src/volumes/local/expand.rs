@@ -66,7 +66,7 @@ async fn write_capacity(context: &Context, volume: &PersistentVolume, size: Quan
     }
     let patch = Patch::Merge(json!({"spec": {"capacity": {"storage": size.to_string()}}}));
     let client = &context.client;
-    let patched = client.patch::<PersistentVolume>(None, volume.name(), "", &patch);
+    let patched = client.send_patch::<PersistentVolume>(None, volume.name(), "", &patch);
     Ok(patched.await.map(drop)?)
 }
 

@@ -150,7 +150,7 @@ async fn delete(
         json!({"metadata": {"uid": pod.uid}, "status": {"extendedResourceClaimStatus": null}}),
     );
     client
-        .patch::<Pod>(key.namespace(), &pod.key.name, "status", &patch)
+        .send_patch::<Pod>(key.namespace(), &pod.key.name, "status", &patch)
         .await?;
     let options = DeleteOptions {
         uid: claim.metadata.uid.clone(),

@@ -52,7 +52,7 @@ impl Binding {
             "status": {"nominatedNodeName": node},
         }));
         let pod = &self.pod.key;
-        let outcome = client.patch::<Pod>(pod.namespace(), &pod.name, "status", &patch);
+        let outcome = client.send_patch::<Pod>(pod.namespace(), &pod.name, "status", &patch);
         if let Err(status) = outcome.await {
             tracing::debug!(%pod, %status, "failed to set the pod's nominated node");
         }
