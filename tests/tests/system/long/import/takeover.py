@@ -104,6 +104,7 @@ def take_over(containers):
     sh("kubectl create job again --from cronjob/nightly; kubectl wait job/again --for condition=Complete --timeout 5m")
     sh("kubectl delete job again --cascade=foreground")
     kill("kubelet")
+    sh(f"kubectl label node {NODE} node-restriction.kubernetes.io/xebec-master=true")
     upstream.kubelet("--rotate-server-certificates")
     assert wait("kubectl logs db-0") == "open sesame\n"
     assert sh(CONTAINERS) == containers
