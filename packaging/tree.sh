@@ -6,6 +6,10 @@ put() { install -D -m 644 /dev/stdin "$tree/$1"; }
 install -D "$BINARY" "$tree/bin/xebec"
 install -D -m 644 -t "$tree/lib/systemd/system" packaging/systemd/*.service
 (cd packaging && find examples monitoring -type f -exec install -D -m 644 {} "$tree/share/xebec/{}" \;)
+[ -z "$gateway_api" ] || {
+    echo '# The Gateway API, by The Kubernetes Authors, under the Apache License 2.0.'
+    cat "$gateway_api"
+} | put share/xebec/gateway-api.yaml
 install -D -m 644 -t "$tree/share/doc/xebec" README.md CHANGELOG.md LICENSE NOTICE
 install -D -m 644 -t "$tree/share/doc/xebec/docs" docs/*.md
 install -D -m 644 -t "$tree/share/doc/xebec/docs/datastore" docs/datastore/*.md

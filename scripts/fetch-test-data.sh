@@ -1,24 +1,12 @@
 #!/usr/bin/env bash
 # fetch-test-data.sh: downloads the files of Kubernetes with which tests compare Xebec, and the CRDs of operators that tests apply, and puts
-# them below $XEBEC_TEST_DATA. Each folder is pinned by the id of its git tree, which is a checksum of the names and contents of its files.
+# them below $XEBEC_TEST_DATA.
 set -euo pipefail
 data=${XEBEC_TEST_DATA:?name a folder for outside data}
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-
-check_out() { # check_out OWNER/REPOSITORY TAG_OR_COMMIT FOLDER TREE: sets $folder to the checked-out folder
-    local clone=$work/$1-$2 found
-    if [ ! -d "$clone" ]; then
-        git init --quiet "$clone"
-        git -C "$clone" remote add origin "https://github.com/$1"
-        git -C "$clone" fetch --quiet --depth 1 --filter blob:none origin "$2:refs/pinned"
-    fi
-    found=$(git -C "$clone" rev-parse "refs/pinned:$3")
-    [ "$found" = "$4" ] || { echo "error: $3 of $1 $2 is the tree $found, but $0 pins $4" >&2; exit 1; }
-    git -C "$clone" sparse-checkout set --no-cone "/$3/"
-    git -C "$clone" checkout --quiet --detach refs/pinned
-    folder=$clone/$3
-}
+# shellcheck source=pinned-git.sh
+. "$(dirname "$0")/pinned-git.sh"
 
 fetch() { # fetch NAME REPOSITORY TAG_OR_COMMIT FOLDER TREE: copies a folder of Kubernetes
     local target=$data/kubernetes/$1
@@ -30,13 +18,10 @@ fetch() { # fetch NAME REPOSITORY TAG_OR_COMMIT FOLDER TREE: copies a folder of 
 }
 
 fetch_crds() { # fetch_crds NAME PATTERN OWNER/REPOSITORY TAG FOLDER TREE: joins the folder's files that match into one YAML file
-    local target=$data/software/$1.yaml file
+    local target=$data/software/$1.yaml
     check_out "${@:3}"
     mkdir -p "$(dirname "$target")"
-    for file in "$folder"/$2; do
-        printf '\n---\n'
-        cat "$file"
-    done >"$work/joined"
+    print_yaml "$2" >"$work/joined"
     mv "$work/joined" "$target"
     echo "==> Fetched $target"
 }
@@ -46,7 +31,7 @@ fetch releases/1.37/wire api 10b39a39bcee995dfe7cd5e8e7b922be5e46f1e2 testdata/H
 fetch discovery kubernetes v1.36.0 api/discovery 55dac7100abbc814fee0ecbf9becfbb64096cd3f
 fetch openapi-v3 kubernetes v1.36.0 api/openapi-spec/v3 7a56b1287391e13a5098aaa59444108b2dc23101
 
-fetch_crds gateway-api 'gateway*.yaml' kubernetes-sigs/gateway-api v1.5.1 config/crd/standard 612fe4243281a028a363ede675f8b49f6188f7b1
+"$(dirname "$0")/fetch-gateway-api.sh" "$data/software/gateway-api.yaml"
 fetch_crds crds/argo-cd '*-crd.yaml' argoproj/argo-cd v3.4.7 manifests/crds e953de9c61d3fbdd5b6b8100d62160f10cb59c87
 fetch_crds crds/cert-manager '*.yaml' cert-manager/cert-manager v1.21.1 deploy/crds 9291754fb81bb96995352a12c8750e41b5b7e416
 fetch_crds crds/cloudnative-pg '*.yaml' cloudnative-pg/cloudnative-pg v1.30.0 config/crd/bases 9cb0067e8489110b3ffdbe94dac3881c6d75a484

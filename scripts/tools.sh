@@ -26,5 +26,11 @@ install_packages() {
     DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "$@" >/dev/null
 }
 
+# The value of GATEWAY_API for the packages of tests, which download nothing but from package registries.
+gateway_api_for_tests() {
+    local file=${XEBEC_TEST_DATA-}/software/gateway-api.yaml
+    if [ -f "$file" ]; then echo "${GATEWAY_API:-$file}"; else echo "${GATEWAY_API:-no}"; fi
+}
+
 # The commit of the newest release in the changelog.
 last_release() { sed -n 's/^## .* (commit \(.*\))$/\1/p' CHANGELOG.md | sed -n 1p; }

@@ -302,7 +302,7 @@ pub struct ServerArgs {
     /// Do not run a node agent: this master runs no pods.
     #[arg(long, help_heading = "Cluster")]
     pub disable_agent: bool,
-    /// Disable a bundled component, and remove it if it is installed: `local-storage` is the StorageClass `local`, `servicelb` the
+    /// Disable a bundled component, and remove it unless it is a CRD: `local-storage` is the StorageClass `local`, `servicelb` the
     /// addresses of LoadBalancer Services, `coredns` the cluster DNS. Use the same value on all masters.
     #[arg(
         long,
@@ -389,6 +389,7 @@ pub enum Component {
     LocalStorage,
     Servicelb,
     Coredns,
+    GatewayApiCrd,
 }
 
 /// Flags of `xebec agent`.

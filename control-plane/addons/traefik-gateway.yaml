@@ -1,4 +1,4 @@
-# What `xebec server --gateway-api` applies. The CRDs of the Gateway API are not a part of it.
+# What `--gateway-api` adds to the bundled Traefik, beside the CRDs of the Gateway API.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: "xebec:traefik-gateway"}

@@ -40,7 +40,18 @@ pub fn options(role: &Role) -> Options {
         optional_listeners,
         address_error,
         security: security(role),
+        addons: addons(role),
     }
+}
+
+fn addons(role: &Role) -> Option<Vec<PreflightFailure>> {
+    let Role::Server(args) = role else {
+        return None;
+    };
+    let error = args.gateway_crds()?.err();
+    Some(Vec::from_iter(error.map(|error| {
+        PreflightFailure::warning(format!("--gateway-api: {error}"), error.fix())
+    })))
 }
 
 /// Flag, address and port of each TCP listener.

@@ -6,5 +6,6 @@ pack_test_build() {
     export XEBEC_PACKAGES=$CARGO_TARGET_DIR/quick/static
     rm -rf "$XEBEC_PACKAGES"
     cargo rustc --profile quick --locked --bin xebec -- -Ctarget-feature=+crt-static -Cstrip=symbols
-    BINARY=$CARGO_TARGET_DIR/quick/xebec OUT=$XEBEC_PACKAGES LEVEL=1 FORMATS=$1 packaging/package.sh
+    GATEWAY_API=$(gateway_api_for_tests) \
+        BINARY=$CARGO_TARGET_DIR/quick/xebec OUT=$XEBEC_PACKAGES LEVEL=1 FORMATS=$1 packaging/package.sh
 }

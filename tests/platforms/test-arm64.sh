@@ -30,6 +30,6 @@ fi
 
 if [ -z "${XEBEC_PACKAGES-}" ]; then
     pack_test_build node
-    ARCH=aarch64 OUT=$XEBEC_PACKAGES LEVEL=1 FORMATS=node packaging/package.sh
+    GATEWAY_API=$(gateway_api_for_tests) ARCH=aarch64 OUT=$XEBEC_PACKAGES LEVEL=1 FORMATS=node packaging/package.sh
 fi
 scripts/sandbox.sh tests/platforms/archive.sh arm64

@@ -7,6 +7,7 @@
 
 mod addon;
 mod folder;
+mod gateway_api;
 mod held;
 mod helm;
 mod manifest;
@@ -35,6 +36,7 @@ use health::Health;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+pub use gateway_api::{GATEWAY_CRDS, GatewayCrdsError, read_gateway_crds};
 pub use held::{HeldBack, held_back};
 pub use helm::HelmConfig;
 pub use secrets::TYPE as SECRET_TYPE;
@@ -47,7 +49,7 @@ pub type Masters = BTreeSet<String>;
 pub struct Config {
     pub folder: PathBuf,
     /// The manifests that flags enable, each with the flag's name including its dashes. They are treated as files of the folder.
-    pub bundled: Vec<(&'static str, &'static str)>,
+    pub bundled: Vec<(&'static str, String)>,
     /// This master's name.
     pub name: String,
     /// The id of the datastore, which changes with every restore.

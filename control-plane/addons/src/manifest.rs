@@ -61,12 +61,21 @@ pub struct Manifest {
 
 impl Manifest {
     pub fn parse(text: &str) -> Result<Self, ManifestError> {
+        Self::parse_some(text, |_| true)
+    }
+
+    /// Parses the file, and keeps only the objects that are wanted.
+    pub fn parse_some(
+        text: &str,
+        is_wanted: impl Fn(&Value) -> bool,
+    ) -> Result<Self, ManifestError> {
         let mut objects = Vec::new();
         for (line, document) in documents(text) {
             for value in values(line, document)? {
                 collect(line, value, &mut objects)?;
             }
         }
+        objects.retain(is_wanted);
         if objects.is_empty() {
             return Err(ManifestError::Empty);
         }

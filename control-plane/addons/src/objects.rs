@@ -10,13 +10,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::addon::is_bundled;
+use crate::gateway_api::{self, GATEWAY_CRDS};
 use crate::rejection;
 
 /// The annotation that names an object's manifest file. An object without it is never pruned.
 const ANNOTATION: &str = "xebec.io/addon";
 /// The annotation that is `true` on an object that an add-on created. Objects that were adopted, or that version 0.3 applied, lack it.
 const CREATED: &str = "xebec.io/addon-created";
-const FIELD_MANAGER: &str = "xebec-addons";
+pub const FIELD_MANAGER: &str = "xebec-addons";
 /// The number of objects in one response of a list.
 const PAGE: usize = 50;
 pub const CRD: &str = "CustomResourceDefinition";
@@ -32,9 +33,9 @@ pub enum ObjectError {
     #[error("this kind needs the program helm on every master, and no --disable-helm-controller")]
     HelmChart,
     #[error(
-        "this kind needs the CRDs of the Gateway API: kubectl apply --server-side -f \
-         https://github.com/kubernetes-sigs/gateway-api/releases/download/{}/standard-install.yaml",
-        crate::traefik::GATEWAY_API_VERSION
+        "this kind needs the CRDs of the Gateway API; --gateway-api installs them from Xebec's packages, and so does \
+         kubectl apply --server-side -f {}",
+        gateway_api::RELEASE_URL
     )]
     GatewayApi,
     /// The API rejected a Secret as invalid. Its message is left out, because it may quote a value.
@@ -155,6 +156,11 @@ impl Object {
 /// Returns whether a stored object belongs to an add-on and is not being deleted.
 pub fn is_managed(live: &Value) -> bool {
     live.annotation(ANNOTATION).is_some() && !live.is_being_deleted()
+}
+
+/// Returns whether a stored object is one of the Gateway API's CRDs that a flag has installed.
+pub fn is_gateway_crd(live: &Value) -> bool {
+    live.annotation(ANNOTATION) == Some(GATEWAY_CRDS)
 }
 
 pub fn is_created(live: &Value) -> bool {
@@ -299,7 +305,12 @@ impl Api {
             live => serde_json::from_slice(&live?).map_err(Status::internal_error)?,
         };
         let is_new = live.is_null();
-        if is_bundled(file) && !is_new && live.annotation(ANNOTATION).is_none() {
+        let is_foreign = !is_new && live.annotation(ANNOTATION).is_none();
+        if file == GATEWAY_CRDS && (is_foreign || gateway_api::is_taken_over(&live)) {
+            object.applied = Some(live.resource_version().to_owned());
+            return Ok(false);
+        }
+        if is_bundled(file) && is_foreign {
             return if object.id.kind == "Namespace" {
                 Ok(false)
             } else {
@@ -311,6 +322,10 @@ impl Api {
         if !is_new {
             // The apply fails if somebody has replaced the object since it was read.
             body.set(&["metadata", "uid"], live.uid());
+            if file == GATEWAY_CRDS {
+                // It also fails if somebody has taken the CRD over since then.
+                body.set(&["metadata", "resourceVersion"], live.resource_version());
+            }
         }
         let mut applied = self
             .patch(file, path, &body, is_new || is_created(&live))

@@ -6,7 +6,7 @@ use api_machinery::{ObjectExt, Status, group_version};
 use serde_json::Value;
 
 use crate::held::Reason;
-use crate::objects::{Api, CRD, ObjectId, is_created, is_managed};
+use crate::objects::{Api, CRD, ObjectId, is_created, is_gateway_crd, is_managed};
 
 /// The groups and kinds whose deletion loses data that no manifest brings back.
 const DATA: [(&str, &str); 5] = [
@@ -20,7 +20,7 @@ const DATA: [(&str, &str); 5] = [
 pub enum Pruned {
     Deleted,
     Held(Reason),
-    /// There is nothing to prune: the object is gone, or belongs to no add-on.
+    /// There is nothing to prune: the object is gone, belongs to no add-on, or is a shared CRD of the Gateway API.
     Nothing,
 }
 
@@ -42,7 +42,7 @@ impl<'a> Pruner<'a> {
             .api
             .find(id)
             .await?
-            .filter(|(_, live)| is_managed(live))
+            .filter(|(_, live)| is_managed(live) && !is_gateway_crd(live))
         else {
             return Ok(Pruned::Nothing);
         };

@@ -5,13 +5,16 @@ use std::io;
 use std::time::Duration;
 
 use api_client::Client;
-use api_machinery::Status;
+use api_machinery::{ObjectExt, Status};
+use serde_json::Value;
 use tokio::task::spawn_blocking;
 
 use crate::Config;
 use crate::addon::{Addon, Observer};
 use crate::folder::{File, Folder};
+use crate::gateway_api::GATEWAY_CRDS;
 use crate::manifest::Manifest;
+use crate::objects::CRD;
 use crate::removals::Removals;
 use crate::secrets::{self, Addons, Stored};
 
@@ -29,11 +32,10 @@ pub async fn run(config: &Config, client: &Client, stored: Stored) {
         "addon-folder",
         "fix the cause; the add-ons stay as they are meanwhile",
     );
-    let bundled: Vec<(&str, File)> = config
-        .bundled
-        .iter()
-        .map(|(name, text)| (*name, Manifest::parse(text).into()))
-        .collect();
+    let texts = config.bundled.clone();
+    let Ok(bundled) = spawn_blocking(move || parse_bundled(texts)).await else {
+        return;
+    };
     let (mut last, mut removals) = (None, Removals::default());
     loop {
         match scan(config, last.clone()).await {
@@ -60,6 +62,15 @@ pub async fn run(config: &Config, client: &Client, stored: Stored) {
         }
         tokio::time::sleep(SCAN_INTERVAL).await;
     }
+}
+
+/// Of the Gateway API's release only the CRDs count, because its admission policy would forbid the administrator to choose other ones.
+fn parse_bundled(texts: Vec<(&'static str, String)>) -> Vec<(&'static str, File)> {
+    let parse = |(name, text): (&'static str, String)| {
+        let is_wanted = |object: &Value| name != GATEWAY_CRDS || object.kind() == CRD;
+        (name, Manifest::parse_some(&text, is_wanted).into())
+    };
+    texts.into_iter().map(parse).collect()
 }
 
 async fn scan(config: &Config, last: Option<Folder>) -> io::Result<Folder> {

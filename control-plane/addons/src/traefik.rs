@@ -4,10 +4,8 @@ use std::sync::LazyLock;
 
 /// The manifest of `--ingress-controller traefik`.
 pub const TRAEFIK: &str = include_str!("../traefik.yaml");
-/// The manifest of `--gateway-api`.
+/// The manifest that `--gateway-api` adds to it.
 pub const TRAEFIK_GATEWAY: &str = include_str!("../traefik-gateway.yaml");
-/// The release of the Gateway API that this Traefik is built for.
-pub(crate) const GATEWAY_API_VERSION: &str = "v1.5.1";
 
 /// [`TRAEFIK`] with Traefik's provider for the Gateway API. Without the CRDs, that provider fills the log with errors.
 pub static TRAEFIK_WITH_GATEWAY: LazyLock<String> = LazyLock::new(|| {

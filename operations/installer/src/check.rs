@@ -46,6 +46,8 @@ pub struct Options {
     pub address_error: Option<anyhow::Error>,
     /// The findings of the check `security`, which loads a master's flags and files as its start does.
     pub security: Vec<PreflightFailure>,
+    /// The findings of the check `add-ons`, or `None` if no flag names an add-on that needs a file.
+    pub addons: Option<Vec<PreflightFailure>>,
 }
 
 type Check = fn(&Options) -> Vec<PreflightFailure>;
@@ -71,6 +73,7 @@ pub async fn report(options: Options, all: bool) -> Result<()> {
 pub async fn report_some(mut options: Options, all: bool, counts: fn(&str) -> bool) -> Result<()> {
     let mut found: Vec<_> = CHECKS.map(|(name, check)| (name, check(&options))).into();
     found.push(("security", std::mem::take(&mut options.security)));
+    found.extend(options.addons.take().map(|addons| ("add-ons", addons)));
     found.push(("network", network::check(&options).await));
     let role = &options.role;
     if let Some(url) = role.master.as_deref() {

@@ -64,7 +64,8 @@ const SETTINGS: &[(u8, &str, Outcome)] = &[
 /// Test cases at the boundary between a warning and an error, which is whether it is safe to ignore the setting.
 #[rustfmt::skip]
 const BORDER: &[(&str, Outcome)] = &[
-    ("disable: [gateway-api-crd, flannel]", Warns),
+    ("disable: [gateway-api-crd]", Works),
+    ("disable: [flannel]", Warns),
     ("no-deploy: traefik\nwith-node-id: true", Warns),
     ("kube-proxy-arg: [proxy-mode=ipvs, ipvs-scheduler=lc, conntrack-max-per-core=0, iptables-sync-period=1m]", Warns),
     ("kube-apiserver-arg: [feature-gates=EventedPLEG=true]", Warns),

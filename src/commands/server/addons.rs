@@ -26,7 +26,7 @@ pub(super) fn start(
     };
     let config = addons::Config {
         folder: args.data_dir.join("server/manifests"),
-        bundled: args.addons.manifests(),
+        bundled: args.bundled_manifests(),
         name: identified.node_name.clone(),
         cluster_id: store.status().cluster_id,
         masters: Box::new(move || names(store.clone()).boxed()),

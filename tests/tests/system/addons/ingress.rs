@@ -3,11 +3,11 @@
 use std::fs;
 use std::process::Command;
 
-use anyhow::{Context, Result};
-use serde_json::json;
-use tests::{Cluster, Kubectl, WEB, cache, contains, eventually, run};
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+use tests::{Cluster, WEB, cache, contains, eventually, run};
 
-use super::{BOATS, MASTS, WAIT_TIMEOUT, folder, prints};
+use super::{BOATS, MASTS, WAIT_TIMEOUT, folder, has_event, prints};
 
 const INGRESS: &str = "
 apiVersion: networking.k8s.io/v1
@@ -31,6 +31,7 @@ spec:
     backendRefs: [{group: '', kind: Service, name: web, port: 80, weight: 1}]
 ";
 
+const GROUP: &str = "gateway.networking.k8s.io";
 /// The kinds that Traefik watches, and their plurals.
 const GATEWAY_KINDS: [(&str, &str); 7] = [
     ("BackendTLSPolicy", "backendtlspolicies"),
@@ -62,6 +63,7 @@ fn ingress_and_http_route_each_serve_a_page() -> Result<()> {
     }
     let flags = ["--ingress-controller=traefik", "--gateway-api"];
     cluster.arguments.extend(flags.map(Into::into));
+    provide_gateway_crds(&mut cluster, &release_or_stand_ins()?)?;
     cluster.spawn()?;
     prints(&kubectl, MASTS, "3")?;
     let address = kubectl.run("get node node-1 -o jsonpath={.status.addresses[0].address}")?;
@@ -78,16 +80,6 @@ fn ingress_and_http_route_each_serve_a_page() -> Result<()> {
     serves_page(&format!("http://{address}/"), "web.example")?;
     serves_page(&format!("https://{address}/"), "web.example")?;
 
-    eventually("the missing CRDs are reported", WAIT_TIMEOUT, || {
-        let mut status = Command::new(tests::binary()?);
-        status
-            .args(["status", "--kubeconfig"])
-            .arg(kubectl.kubeconfig());
-        contains(&run(&mut status, "")?.stdout, "standard-install.yaml")
-    })?;
-    install_gateway_crds(&kubectl)?;
-    // Traefik would wait for up to a minute before it looks for the CRDs again.
-    kubectl.run("rollout restart -n traefik deployment/traefik")?;
     eventually("HTTPRoutes are served", WAIT_TIMEOUT, || {
         kubectl.run_with("apply -f -", ROUTE)
     })?;
@@ -115,32 +107,93 @@ fn serves_page(url: &str, host: &str) -> Result<()> {
     })
 }
 
-/// Installs the CRDs of the Gateway API's release if the external test data has them, and otherwise CRDs of the same names without a
-/// schema.
-fn install_gateway_crds(kubectl: &Kubectl) -> Result<()> {
-    if let Some(file) = tests::skip::outside_data("software/gateway-api.yaml") {
-        return kubectl
-            .run(&format!("apply --server-side -f {}", file.display()))
-            .map(drop);
-    }
+#[test]
+fn gateway_crds_are_installed_but_never_replaced_or_deleted() -> Result<()> {
+    let mut cluster = Cluster::control_plane()?;
+    let kubectl = cluster.kubectl()?;
+    let [earlier, changed, untouched, deleted] = [0, 1, 2, 6].map(|at| GATEWAY_KINDS[at]);
+    let apply_own = |kind| {
+        let mut crd = stand_in(kind);
+        crd["spec"]["versions"][1]["served"] = false.into();
+        let command =
+            "apply --server-side --force-conflicts -f - -o jsonpath={.metadata.generation}";
+        kubectl.run_with(command, &crd.to_string())
+    };
+    let name = |(_, plural): (&str, &str)| format!("crd/{plural}.{GROUP}");
+    let serves_beta = |kind, expected| {
+        let field = "jsonpath={.spec.versions[1].served}";
+        prints(
+            &kubectl,
+            &format!("get {} -o {field}", name(kind)),
+            expected,
+        )
+    };
+    apply_own(earlier)?;
+    cluster.stop()?;
+    let flags = ["--ingress-controller=traefik", "--gateway-api"];
+    cluster.arguments.extend(flags.map(Into::into));
+    provide_gateway_crds(&mut cluster, &stand_ins())?;
+    cluster.spawn()?;
+    let classes = "get gatewayclasses -o jsonpath={.items[*].metadata.name}";
+    prints(&kubectl, classes, "traefik")?;
+    serves_beta(deleted, "true")?;
+
+    // The round that brings one CRD back has also looked at those before it.
+    apply_own(changed)?;
+    kubectl.run(&format!("delete --wait=false {}", name(deleted)))?;
+    has_event(&kubectl, "applied CustomResourceDefinition tlsroutes")?;
+    serves_beta(earlier, "false")?;
+    serves_beta(changed, "false")?;
+
+    cluster.stop()?;
+    cluster.arguments.pop();
+    cluster.spawn()?;
+    prints(&kubectl, classes, "")?;
+    let records = "get secrets -n kube-system --field-selector type=xebec.io/addon -o name";
+    eventually("the CRDs' add-on is gone", WAIT_TIMEOUT, || {
+        ensure!(!kubectl.run(records)?.contains("gateway-api"));
+        Ok(())
+    })?;
+    serves_beta(untouched, "true")?;
+    serves_beta(deleted, "true")
+}
+
+/// Gives the master the file that a package would have installed.
+fn provide_gateway_crds(cluster: &mut Cluster, text: &str) -> Result<()> {
+    let share = cluster.data_dir().join("share");
+    fs::create_dir_all(share.join("xebec"))?;
+    fs::write(share.join("xebec/gateway-api.yaml"), text)?;
+    let variable = ("XDG_DATA_DIRS".into(), share.display().to_string());
+    cluster.environment.push(variable);
+    Ok(())
+}
+
+fn release_or_stand_ins() -> Result<String> {
+    let file = tests::skip::outside_data("software/gateway-api.yaml");
+    Ok(file.map_or_else(|| Ok(stand_ins()), fs::read_to_string)?)
+}
+
+fn stand_ins() -> String {
+    GATEWAY_KINDS
+        .map(|kind| format!("---\n{}\n", stand_in(kind)))
+        .concat()
+}
+
+/// Returns a CRD with the name of one of the Gateway API's, but without a schema.
+fn stand_in((kind, plural): (&str, &str)) -> Value {
     let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
     let versions = [("v1", true), ("v1beta1", false)].map(|(name, is_stored)| {
         json!({"name": name, "served": true, "storage": is_stored, "schema": schema, "subresources": {"status": {}}})
     });
-    for (kind, plural) in GATEWAY_KINDS {
-        let group = "gateway.networking.k8s.io";
-        let crd = json!({
-            "apiVersion": "apiextensions.k8s.io/v1",
-            "kind": "CustomResourceDefinition",
-            "metadata": {"name": format!("{plural}.{group}"), "annotations": {"api-approved.kubernetes.io": "unapproved, for a test"}},
-            "spec": {
-                "group": group,
-                "scope": if kind == "GatewayClass" { "Cluster" } else { "Namespaced" },
-                "names": {"kind": kind, "plural": plural},
-                "versions": versions,
-            },
-        });
-        kubectl.run_with("create -f -", &crd.to_string())?;
-    }
-    Ok(())
+    json!({
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
+        "metadata": {"name": format!("{plural}.{GROUP}"), "annotations": {"api-approved.kubernetes.io": "unapproved, for a test"}},
+        "spec": {
+            "group": GROUP,
+            "scope": if kind == "GatewayClass" { "Cluster" } else { "Namespaced" },
+            "names": {"kind": kind, "plural": plural},
+            "versions": versions,
+        },
+    })
 }
