@@ -23,7 +23,15 @@ jobs:
       - name: The tag names the version
         run: grep -x "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - uses: mamba-org/setup-micromamba@v2
-      - run: git config --global --add safe.directory "$PWD" && make kubectl package
+      - name: Fetch crictl, which neither Debian nor conda-forge has
+        run: |
+          version=v1.36.0
+          url=https://github.com/kubernetes-sigs/cri-tools/releases/download/$version/crictl-$version-linux-$(dpkg --print-architecture).tar.gz
+          cd /opt
+          curl --fail --silent --show-error --location --output crictl.tar.gz "$url" --output crictl.sha256 "$url.sha256"
+          echo "$(cut -c 1-64 crictl.sha256)  crictl.tar.gz" | sha256sum --check
+          tar --extract --no-same-owner --file crictl.tar.gz crictl
+      - run: git config --global --add safe.directory "$PWD" && CRICTL=/opt/crictl make kubectl package
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.arch }}
