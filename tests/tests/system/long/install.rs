@@ -114,7 +114,6 @@ fn fresh_machines_form_a_cluster_change_version_and_are_clean_after_uninstall() 
     upgrade::there_and_back(&mut reader, &packages, [first, second, node])?;
 
     node.run("xebec uninstall --purge")?;
-    rpm::is_installed_upgraded_and_erased(&packages, node)?;
     contains(
         &reader.follow(second, README, "Remove")?,
         "has left its cluster",

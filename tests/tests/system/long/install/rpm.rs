@@ -1,9 +1,10 @@
-//! The rpm's files and scripts, by rpm itself.
+//! The README's installation from the rpm, whose files and scripts rpm itself installs.
 
 use anyhow::{Result, ensure};
-use tests::{FreshMachine, contains};
+use tests::{FreshMachine, Network, block, contains};
 
 use super::upgrade::CONTAINERS;
+use super::{README, Reader};
 use crate::packages::Packages;
 
 const INSTALL: &str = "rpm --install xebec-*.rpm";
@@ -20,26 +21,37 @@ rpmbuild -bb machine.spec
 rpm --install rpmbuild/RPMS/noarch/machine-*.rpm
 ";
 
-pub fn is_installed_upgraded_and_erased(packages: &Packages, machine: &FreshMachine) -> Result<()> {
+#[test]
+fn rpm_runs_the_readmes_example_and_is_upgraded_and_erased() -> Result<()> {
+    let (packages, network) = (Packages::get()?, Network::new()?);
+    let machine = FreshMachine::boot(network.host(11)?, "master-1")?;
+    let traces = machine.traces()?;
+    let (mut reader, readme) = (Reader::default(), block(README, "Install", 0)?);
+    // Only the bundle's dependencies stay.
+    machine.give(&packages.file("xebec-bundle-*")?)?;
+    reader.lines(&machine, &readme[..1])?;
+    machine.run("dpkg --purge xebec; ! command -v kubectl")?;
+
     machine.give(&packages.file("*.rpm")?)?;
     contains(&machine.fail(INSTALL)?, "runc is needed")?;
     machine.run(DECLARE_DEPENDENCIES)?;
     machine.run(INSTALL)?;
     machine.run("! pgrep 'xebec|containerd'")?;
     // Another build than the package's, so that there is something to upgrade.
-    machine.run("echo >>/usr/bin/xebec; xebec install server")?;
-    machine.kubectl("create deployment kept --image=xebec-example:1")?;
-    machine.kubectl("rollout status deployment/kept --timeout=90s")?;
-    let containers = machine.kubectl(CONTAINERS)?;
+    machine.run("echo >>/usr/bin/xebec")?;
+    contains(&reader.lines(&machine, &readme[1..])?, "Hello")?;
+    let example = format!("{CONTAINERS} --selector app=hello");
+    let containers = machine.kubectl(&example)?;
 
     machine.run("xebec upgrade --settle 0s xebec-*.rpm")?;
-    machine.run("rpm --verify xebec")?;
-    ensure!(containers == machine.kubectl(CONTAINERS)?);
+    machine.run("rpm --verify xebec; kubectl get nodes")?;
+    ensure!(containers == machine.kubectl(&example)?);
 
     machine.run("rpm --erase xebec; test -f /etc/xebec/server.yaml")?;
     machine.run("! pgrep 'xebec|containerd|httpd'")?;
     machine.run(INSTALL)?;
-    machine
-        .run("xebec uninstall --purge; rpm --erase xebec")
-        .map(drop)
+    machine.run("xebec uninstall --purge; rpm --erase xebec; ! command -v kubectl")?;
+    let after = machine.traces()?;
+    ensure!(traces == after, "before:\n{traces}\nafter:\n{after}");
+    Ok(())
 }
