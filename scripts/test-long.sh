@@ -68,7 +68,13 @@ run_part() {
     arm64) tests/platforms/test-arm64.sh ;;
     cargo-install) scripts/build-by-cargo-install.sh && scripts/test.sh --profile "$1" ;;
     node-simulation) SIM_SEEDS=${SIM_SEEDS:-0..10000} scripts/test.sh --profile "$1" ;;
-    vm) cargo build --profile quick "${TEST_TARGETS[@]}" && tests/vm/test.sh ;;
+    vm)
+        local scenarios status=0
+        scripts/setup-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" || return
+        [ -z "${VM_SCENARIOS-}" ] || { tests/vm/test.sh; return; }
+        for scenarios in 'master offline' bundle deb; do VM_SCENARIOS=$scenarios tests/vm/test.sh || status=1; done
+        return $status
+        ;;
     chaos) for one in "${chaos_parts[@]}"; do run_part "$one" || return; done ;;
     chaos-distance) run_chaos "$1" --level cluster --round-trip-ms 300 --rate 10 --clients 5 ;;
     chaos-operations)

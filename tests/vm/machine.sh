@@ -1,9 +1,13 @@
-# A Debian 13 machine under QEMU: Debian's kernel and containerd, systemd, cgroup v2, AppArmor, DHCP. Sourced, not run.
+# A Debian machine under QEMU: Debian's kernel, systemd, cgroup v2, AppArmor, DHCP. Sourced, not run.
 #
 # $MACHINE is an empty folder for the overlay of its disk, console.log, and `share`, which is /mnt in the machine. The caller runs in
 # mount and PID namespaces of its own, which take the network namespace and QEMU with them. The only device in that network namespace
 # is the loopback, where QEMU forwards SSH, the API and the example's NodePort.
+
+# The folder of the cached disk, its release of Debian, and the packages that it has beside those of the system.
 DISK=$TOOLS/vm
+SUITE=trixie
+PREINSTALLED='e2fsprogs ca-certificates containerd runc containernetworking-plugins nftables socat podman'
 
 install_qemu() {
     local tool updated= tools=(qemu-system-x86 qemu-utils mmdebstrap debian-archive-keyring e2fsprogs openssh-client iproute2 binutils podman)
@@ -32,7 +36,7 @@ make_disk() {
     mmdebstrap --quiet --variant=apt --keyring=/usr/share/keyrings/debian-archive-keyring.gpg --dpkgopt=force-confold \
         --setup-hook="sync-in '$extra' /" \
         --include='linux-image-amd64 initramfs-tools zstd systemd-sysv systemd-resolved libpam-systemd udev dbus apparmor kmod procps' \
-        --include='openssh-server iproute2 e2fsprogs ca-certificates containerd runc containernetworking-plugins nftables socat podman' trixie "$root"
+        --include="openssh-server iproute2 $PREINSTALLED" "$SUITE" "$root"
     echo vm >"$root/etc/hostname"
     ln -sf ../run/systemd/resolve/stub-resolv.conf "$root/etc/resolv.conf"
     chroot "$root" systemctl --quiet enable systemd-networkd systemd-resolved
@@ -55,12 +59,12 @@ kvm_works() {
     [[ $console = *'Unable to mount root fs'* ]]
 }
 
-# A machine that has never booted. The disk in the cache is built again when make_disk changes.
-build() {
+# The disk in the cache is built again when its recipe changes.
+cache_disk() {
     local recipe
-    recipe=$(declare -f make_disk | sha256sum)
+    recipe=$({ declare -f make_disk && echo "$SUITE $PREINSTALLED"; } | sha256sum)
     if [ "$(cat "$DISK/.installed" 2>/dev/null)" != "$recipe" ]; then
-        echo "==> Building the disk of Debian 13 in $DISK"
+        echo "==> Building the disk of Debian $SUITE in $DISK"
         mkdir "$MACHINE/new"
         make_disk "$MACHINE/new"
         rm -rf "$DISK"
@@ -68,6 +72,11 @@ build() {
         sync --file-system "$DISK"
         echo "$recipe" >"$DISK/.installed"
     fi
+}
+
+# A machine that has never booted.
+build() {
+    cache_disk
     qemu-img create -q -f qcow2 -F raw -b "$DISK/disk" "$MACHINE/overlay"
     mkdir "$MACHINE/share"
     touch "$MACHINE/network"

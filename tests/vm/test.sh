@@ -2,6 +2,7 @@
 # A master on a virtual machine with Debian 13: systemd's cgroups, SCTP, graceful shutdown, a power cut and a full disk.
 # Then an agent on the same machine, which boots without a master. VM_SCENARIOS=master or VM_SCENARIOS=offline runs one of the two.
 # VM_SCENARIOS=image runs the container image instead, which XEBEC_PACKAGES must hold.
+# VM_SCENARIOS=bundle or VM_SCENARIOS=deb follows the README on a stock machine instead.
 # It packs the test build, or installs the deb in the folder that XEBEC_PACKAGES names. Run by `make test-long PARTS=vm`.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -11,9 +12,11 @@ cd "$(dirname "$0")/../.."
 . tests/vm/machine.sh
 . tests/vm/node.sh
 . tests/vm/offline.sh
+. tests/vm/readme.sh
 . tests/vm/shutdown.sh
 
 : "${VM_SCENARIOS:=master offline}"
+[[ $VM_SCENARIOS != @(bundle|deb) ]] || use_stock_disk
 
 # In seconds, for emulation on a busy host.
 WAIT_TIMEOUT=1200
@@ -154,12 +157,16 @@ export TMPDIR=$MACHINE
 trap '[ $? = 0 ] || { print_journal >&2; fail "the last step was: ${last_step-}"; }' EXIT
 
 step "Preparing the machine" build
-[ "$VM_SCENARIOS" = image ] || step "Preparing the deb and the example's image" share_files
+case $VM_SCENARIOS in
+image) ;;
+bundle | deb) step "Preparing the packages" share_packages ;;
+*) step "Preparing the deb and the example's image" share_files ;;
+esac
 boot
 wait_for_boot
 for scenario in $VM_SCENARIOS; do
     "check_$scenario"
-    [ "$scenario" = image ] || step "xebec uninstall --purge" run 'xebec uninstall --purge'
+    [[ $scenario = @(image|bundle|deb) ]] || step "xebec uninstall --purge" run 'xebec uninstall --purge'
     wait_until "no file, process, mount, device or rule of Xebec is left" nothing_is_left
 done
 step "Checking that Xebec never panicked" run '! journalctl --no-pager --identifier xebec | grep "panicked at "'
