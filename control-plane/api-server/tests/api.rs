@@ -41,8 +41,8 @@ use api_client::Verb;
 use api_machinery::Status;
 // `cluster` asks its crate for most of these.
 use api_server::{
-    ApiServer, AuditConfig, Config, MemoryStore, SecurityConfig, SecurityParts, Settings, Store,
-    ensure_security_objects,
+    ApiServer, AuditConfig, Config, DEFAULT_REQUEST_TIMEOUT, MemoryStore, SecurityConfig,
+    SecurityParts, Settings, Store, ensure_security_objects,
 };
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};

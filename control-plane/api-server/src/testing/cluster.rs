@@ -16,8 +16,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::{
-    ApiServer, AuditConfig, Config, MemoryStore, SecurityConfig, SecurityParts, Settings,
-    ensure_security_objects,
+    ApiServer, AuditConfig, Config, DEFAULT_REQUEST_TIMEOUT, MemoryStore, SecurityConfig,
+    SecurityParts, Settings, ensure_security_objects,
 };
 
 pub(crate) const JSON: &str = "application/json";
@@ -84,7 +84,7 @@ impl Cluster {
             audit: Some(audit(directory.path())),
             settings: Settings {
                 inflight: Default::default(),
-                request_timeout: crate::endpoints::deadline::DEFAULT_REQUEST_TIMEOUT,
+                request_timeout: DEFAULT_REQUEST_TIMEOUT,
                 advertise_address: "127.0.0.1:6443".parse().expect("address"),
                 service_cidr: ("10.43.0.0".parse().expect("address"), 16),
                 service_ranges: Default::default(),
