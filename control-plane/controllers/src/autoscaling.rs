@@ -118,7 +118,9 @@ impl Controller for Autoscaling {
             self.superseded.lock().remove(key);
             return Ok(());
         };
-        if self.superseded.lock().get(key) == Some(&scaler.metadata.resource_version) {
+        if self.superseded.lock().get(key) == Some(&scaler.metadata.resource_version)
+            && !features::is_switched_off(Gate::StaleControllerConsistencyHPA)
+        {
             // The informer does not show the last status yet. Its arrival sets the next timer.
             return Ok(());
         }

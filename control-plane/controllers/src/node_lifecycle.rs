@@ -193,6 +193,9 @@ impl NodeLifecycle {
     /// Asks the API for a Lease renewal that a lagging informer has not shown yet. A newer status needs no such check, because the write of
     /// `Unknown` would conflict with it.
     async fn has_renewed(&self, node: &str) -> Outcome<bool> {
+        if features::is_switched_off(features::Gate::NodeControllerLeaseCircuitBreaker) {
+            return Ok(false);
+        }
         // Upstream's role for this controller has no Leases: its informers list them as this user.
         let client = self
             .context

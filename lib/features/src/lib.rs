@@ -1,5 +1,5 @@
-//! The versions of Kubernetes that Xebec supports, their feature gates, and which of the features Xebec has. No other crate holds a
-//! version's number. Code asks for a gate, and not for a version.
+//! The versions of Kubernetes that Xebec supports, their feature gates, and which of the features Xebec has. No other crate lists
+//! the versions. Code asks for a gate, and compares versions only for a change that upstream made without a gate.
 //!
 //! Upstream: `component-base/featuregate`, `component-base/compatibility` (KEP-4330).
 
@@ -13,7 +13,7 @@ mod verdicts;
 mod version;
 
 pub use gate::{Spec, Stage};
-pub use state::{Features, current, enabled, set};
+pub use state::{Features, current, enabled, is_switched_off, set};
 pub use switches::{Rejection, Switch, Switches};
 pub use table::Gate;
 pub use verdicts::Verdict;

@@ -83,6 +83,13 @@ pub fn enabled(gate: Gate) -> bool {
     current().enabled(gate)
 }
 
+/// Returns whether the cluster has switched off a gate that is on by default. This is the test for a gate that guards the correction of a
+/// fault, which Xebec also applies in the versions before the gate.
+pub fn is_switched_off(gate: Gate) -> bool {
+    let current = current();
+    gate.default_in(current.version) && !current.enabled(gate)
+}
+
 /// Sets the features of this process. A master does so once, before it builds its control plane. An agent does so whenever the
 /// cluster's features change.
 pub fn set(features: Features) {

@@ -14,6 +14,10 @@ const RESTRICTING: [Gate; 2] = [
     Gate::ManifestBasedAdmissionControlConfig,
 ];
 
+/// Gates that are off whenever the gate that they need, which is the second of the pair, is off.
+const DEPENDENT: [(Gate, Gate); 1] =
+    [(Gate::ClusterTrustBundleProjection, Gate::ClusterTrustBundle)];
+
 /// The reason why an item in a list of feature gates cannot be obeyed. It holds the gate's name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
@@ -23,10 +27,16 @@ pub enum Rejection {
     Unknown(String),
     #[error("{0} cannot be switched on, because Xebec lacks the feature")]
     Lacking(String),
-    #[error("{0} cannot be switched on in this version of Kubernetes")]
+    #[error(
+        "{0} cannot be switched on, because Xebec has the feature only in the versions of Kubernetes where it is on by default"
+    )]
     FixedOff(String),
-    #[error("{0} cannot be switched off; remove it")]
+    #[error("{0} cannot be switched off, because Xebec has no mode without the feature; remove it")]
     FixedOn(String),
+    #[error(
+        "{0} cannot be switched off, because Kubernetes has locked or removed the gate; remove it"
+    )]
+    Locked(String),
 }
 
 impl Rejection {
@@ -34,7 +44,7 @@ impl Rejection {
     /// on only lacks its feature, which is unsafe only if the feature is a restriction.
     pub fn is_unsafe_to_ignore(&self) -> bool {
         match self {
-            Self::Malformed(_) | Self::FixedOn(_) => true,
+            Self::Malformed(_) | Self::FixedOn(_) | Self::Locked(_) => true,
             Self::Lacking(name) | Self::FixedOff(name) => {
                 RESTRICTING.iter().any(|gate| gate.name() == name)
             }
@@ -92,6 +102,7 @@ impl Switch {
             (Verdict::Lacks, true) => Err(Rejection::Lacking(name)),
             (_, on) if on == gate.default_in(version) || gate.is_switchable(version) => Ok(()),
             (_, true) => Err(Rejection::FixedOff(name)),
+            (_, false) if gate.is_locked(version) => Err(Rejection::Locked(name)),
             (_, false) => Err(Rejection::FixedOn(name)),
         }
     }
@@ -114,13 +125,24 @@ impl Switch {
     }
 
     fn switchable_gate(&self) -> Option<Gate> {
-        Gate::from_name(&self.name).filter(|gate| gate.verdict() == Verdict::Switchable)
+        let gate = Gate::from_name(&self.name)?;
+        matches!(gate.verdict(), Verdict::Switchable | Verdict::SwitchableOff).then_some(gate)
     }
 }
 
 impl Gate {
     pub fn is_switchable(self, version: KubernetesVersion) -> bool {
-        self.verdict() == Verdict::Switchable && self.spec(version).is_some_and(|spec| !spec.locked)
+        let is_obeyed = match self.verdict() {
+            Verdict::Switchable => true,
+            Verdict::SwitchableOff => self.default_in(version),
+            Verdict::Has | Verdict::Lacks | Verdict::Internal => false,
+        };
+        is_obeyed && !self.is_locked(version)
+    }
+
+    /// Returns whether upstream allows only one value in `version`, which also holds if that version has no such gate.
+    pub(crate) fn is_locked(self, version: KubernetesVersion) -> bool {
+        self.spec(version).is_none_or(|spec| spec.locked)
     }
 }
 
@@ -135,9 +157,14 @@ impl Switches {
             .0
             .iter()
             .filter(|(gate, _)| gate.is_switchable(version));
-        allowed.fold(Features::of(version), |features, (gate, on)| {
+        let given = allowed.fold(Features::of(version), |features, (gate, on)| {
             features.with(*gate, *on)
-        })
+        });
+        DEPENDENT
+            .into_iter()
+            .fold(given, |features, (gate, needed)| {
+                features.with(gate, features.enabled(gate) && features.enabled(needed))
+            })
     }
 }
 
@@ -172,7 +199,9 @@ mod tests {
             ("KubeletTracing=false", None),
             ("BtreeWatchCache=false", None),
             ("HPAScaleToZero=false", None),
-            ("WatchList=false", Some(("WatchList cannot", true))),
+            ("ClusterTrustBundle=false", None),
+            ("WatchList=false", Some(("has no mode without", true))),
+            ("NodeSwap=false", Some(("Kubernetes has locked", true))),
             ("AllBeta=false", Some(("AllBeta cannot", true))),
             ("EnvFiles", Some(("expected NAME=true", true))),
             ("AllBeta=true", Some(("AllBeta cannot", false))),
@@ -197,7 +226,7 @@ mod tests {
 
     #[test]
     fn every_accepted_value_of_a_feature_that_xebec_has_takes_effect() {
-        let has = |gate: &&Gate| matches!(gate.verdict(), Verdict::Has | Verdict::Switchable);
+        let has = |gate: &&Gate| !matches!(gate.verdict(), Verdict::Lacks | Verdict::Internal);
         for gate in Gate::ALL.iter().filter(has) {
             for version in KubernetesVersion::SUPPORTED {
                 for on in [false, true] {
@@ -209,5 +238,12 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_gate_is_switched_off_with_the_gate_that_it_needs() {
+        let switches = Switches::from_iter(Switch::list("ClusterTrustBundle=false").flatten());
+        let features = switches.features(KubernetesVersion::NEWEST);
+        assert!(!features.enabled(Gate::ClusterTrustBundleProjection));
     }
 }

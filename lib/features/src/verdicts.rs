@@ -9,6 +9,8 @@ pub enum Verdict {
     Has,
     /// Xebec has the feature, and all of its code obeys the gate in each version that has the gate.
     Switchable,
+    /// As `Switchable`, but only in the versions where the gate is on by default. Earlier ones lack the feature's kinds or fields.
+    SwitchableOff,
     Lacks,
     /// The gate chooses between implementations in upstream's code, and clients see no difference.
     Internal,
@@ -17,17 +19,17 @@ pub enum Verdict {
 /// A row for each gate that is on in a supported version, sorted by name. Xebec lacks the features of all other gates.
 #[rustfmt::skip]
 const VERDICTS: &[(Gate, Verdict)] = &[
-    (Gate::APIResponseCompression, Has),
+    (Gate::APIResponseCompression, Switchable),
     (Gate::APIServerIdentity, Lacks),
     (Gate::APIServerTracing, Lacks),
     (Gate::AggregatedDiscoveryRemoveBetaType, Has),
     (Gate::AllowParsingUserUIDFromCertAuth, Lacks),
-    (Gate::AllowServiceExternalIPs, Has),
+    (Gate::AllowServiceExternalIPs, Switchable),
     (Gate::AllowUnsafeMalformedObjectDeletion, Switchable),
     (Gate::AnonymousAuthConfigurableEndpoints, Has),
     (Gate::AnyVolumeDataSource, Has),
     (Gate::AuthorizeNodeWithSelectors, Has),
-    (Gate::AuthorizePodWebsocketUpgradeCreatePermission, Has),
+    (Gate::AuthorizePodWebsocketUpgradeCreatePermission, Switchable),
     (Gate::AuthorizeWithSelectors, Has),
     (Gate::BtreeWatchCache, Internal),
     (Gate::CPUCFSQuotaPeriod, Lacks),
@@ -37,8 +39,8 @@ const VERDICTS: &[(Gate, Verdict)] = &[
     (Gate::CRDValidationRatcheting, Has),
     (Gate::CSIServiceAccountTokenSecrets, Has),
     (Gate::ClearingNominatedNodeNameAfterBinding, Has),
-    (Gate::ClusterTrustBundle, Has),
-    (Gate::ClusterTrustBundleProjection, Has),
+    (Gate::ClusterTrustBundle, SwitchableOff),
+    (Gate::ClusterTrustBundleProjection, SwitchableOff),
     (Gate::ComponentFlagz, Lacks),
     (Gate::ComponentStatusz, Lacks),
     (Gate::ConcurrentWatchObjectDecode, Internal),
@@ -76,11 +78,11 @@ const VERDICTS: &[(Gate, Verdict)] = &[
     (Gate::GracefulNodeShutdown, Has),
     (Gate::GracefulNodeShutdownBasedOnPodPriority, Has),
     (Gate::HPAConfigurableTolerance, Has),
-    (Gate::HPAGeneration, Has),
+    (Gate::HPAGeneration, Switchable),
     (Gate::HPAOptimizedSelectorStore, Internal),
-    (Gate::HPAScaleToZero, Has),
+    (Gate::HPAScaleToZero, Switchable),
     (Gate::HostnameOverride, Has),
-    (Gate::HugepageAwareEviction, Has),
+    (Gate::HugepageAwareEviction, Switchable),
     (Gate::ImageMaximumGCAge, Has),
     (Gate::ImageVolume, Has),
     (Gate::InPlacePodLevelResourcesVerticalScaling, Has),
@@ -95,7 +97,7 @@ const VERDICTS: &[(Gate, Verdict)] = &[
     (Gate::KubeletCrashLoopBackOffMax, Lacks),
     (Gate::KubeletEnsureSecretPulledImages, Has),
     (Gate::KubeletFineGrainedAuthz, Has),
-    (Gate::KubeletInUserNamespace, Has),
+    (Gate::KubeletInUserNamespace, SwitchableOff),
     (Gate::KubeletPSI, Has),
     (Gate::KubeletPodResourcesDynamicResources, Has),
     (Gate::KubeletPodResourcesGet, Has),
@@ -106,12 +108,12 @@ const VERDICTS: &[(Gate, Verdict)] = &[
     (Gate::ListFromCacheSnapshot, Internal),
     (Gate::LogarithmicScaleDown, Has),
     (Gate::LoggingBetaOptions, Internal),
-    (Gate::ManifestBasedAdmissionControlConfig, Has),
+    (Gate::ManifestBasedAdmissionControlConfig, Switchable),
     (Gate::MatchLabelKeysInPodAffinity, Has),
     (Gate::MatchLabelKeysInPodTopologySpread, Has),
     (Gate::MatchLabelKeysInPodTopologySpreadSelectorMerge, Has),
-    (Gate::MaxUnavailableStatefulSet, Has),
-    (Gate::MemoryQoS, Has),
+    (Gate::MaxUnavailableStatefulSet, Switchable),
+    (Gate::MemoryQoS, Switchable),
     (Gate::MultiCIDRServiceAllocator, Has),
     (Gate::MutableCSINodeAllocatableCount, Has),
     (Gate::MutablePodResourcesForSuspendedJobs, Has),
@@ -120,7 +122,7 @@ const VERDICTS: &[(Gate, Verdict)] = &[
     (Gate::NFTablesNetlink, Internal),
     (Gate::NFTablesProxyMode, Has),
     (Gate::NativeHistograms, Internal),
-    (Gate::NodeControllerLeaseCircuitBreaker, Has),
+    (Gate::NodeControllerLeaseCircuitBreaker, Switchable),
     (Gate::NodeDeclaredFeatures, Has),
     (Gate::NodeInclusionPolicyInPodTopologySpread, Has),
     (Gate::NodeLogQuery, Lacks),
@@ -131,18 +133,18 @@ const VERDICTS: &[(Gate, Verdict)] = &[
     (Gate::OrderedNamespaceDeletion, Has),
     (Gate::PLEGOnDemandRelist, Internal),
     (Gate::PersistentVolumeClaimUnusedSinceTime, Switchable),
-    (Gate::PodCertificateRequest, Has),
-    (Gate::PodDeletionCost, Has),
+    (Gate::PodCertificateRequest, SwitchableOff),
+    (Gate::PodDeletionCost, Switchable),
     (Gate::PodLevelResources, Has),
-    (Gate::PodLevelResourcesFixDefaulting, Has),
-    (Gate::PodLevelResourcesFixKubeletQOSClass, Has),
+    (Gate::PodLevelResourcesFixDefaulting, Switchable),
+    (Gate::PodLevelResourcesFixKubeletQOSClass, Switchable),
     (Gate::PodLifecycleSleepAction, Has),
     (Gate::PodLifecycleSleepActionAllowZero, Has),
     (Gate::PodObservedGenerationTracking, Has),
     (Gate::PodReadyToStartContainersCondition, Has),
     (Gate::PodSchedulingReadiness, Has),
-    (Gate::PodTopologyLabelsAdmission, Has),
-    (Gate::PodsAPI, Has),
+    (Gate::PodTopologyLabelsAdmission, Switchable),
+    (Gate::PodsAPI, Switchable),
     (Gate::PortForwardWebsockets, Has),
     (Gate::PreferSameTrafficDistribution, Has),
     (Gate::PreventStaticPodAPIReferences, Has),
@@ -177,7 +179,7 @@ const VERDICTS: &[(Gate, Verdict)] = &[
     (Gate::SidecarContainers, Has),
     (Gate::SizeBasedListCostEstimate, Internal),
     (Gate::StaleControllerConsistencyDaemonSet, Internal),
-    (Gate::StaleControllerConsistencyHPA, Has),
+    (Gate::StaleControllerConsistencyHPA, Switchable),
     (Gate::StaleControllerConsistencyJob, Internal),
     (Gate::StaleControllerConsistencyReplicaSet, Internal),
     (Gate::StaleControllerConsistencyStatefulSet, Internal),
@@ -185,7 +187,7 @@ const VERDICTS: &[(Gate, Verdict)] = &[
     (Gate::StorageCapacityScoring, Switchable),
     (Gate::StorageNamespaceIndex, Internal),
     (Gate::StorageVersionHash, Has),
-    (Gate::StorageVersionMigrator, Has),
+    (Gate::StorageVersionMigrator, SwitchableOff),
     (Gate::StreamingCollectionEncodingToJSON, Internal),
     (Gate::StreamingCollectionEncodingToProtobuf, Internal),
     (Gate::StrictIPCIDRValidation, Has),
@@ -202,7 +204,7 @@ const VERDICTS: &[(Gate, Verdict)] = &[
     (Gate::UnknownVersionInteroperabilityProxy, Lacks),
     (Gate::UserNamespacesSupport, Has),
     (Gate::VolumeAttributesClass, Has),
-    (Gate::VolumeLimitScaling, Has),
+    (Gate::VolumeLimitScaling, Switchable),
     (Gate::WatchCacheInitializationPostStartHook, Internal),
     (Gate::WatchList, Has),
     (Gate::WatchListCompression, Switchable),
@@ -233,6 +235,18 @@ mod tests {
             assert!(
                 (least..=1).contains(&rows(gate)),
                 "{gate:?} needs exactly one row in VERDICTS"
+            );
+        }
+    }
+
+    #[test]
+    fn each_new_feature_can_be_switched_off_unless_upstream_locks_it() {
+        let (old, new) = (KubernetesVersion::OLDEST, KubernetesVersion::NEWEST);
+        for gate in Gate::ALL.iter().filter(|gate| gate.verdict() == Has) {
+            let is_new = gate.default_in(new) && !gate.default_in(old);
+            assert!(
+                !is_new || gate.is_locked(new),
+                "{gate:?} must be switchable"
             );
         }
     }

@@ -13,6 +13,8 @@ pub struct HostMemory {
     pub total: u64,
     /// The kernel's estimate of what can be allocated without swapping.
     pub available: u64,
+    /// The memory that is reserved for huge pages, which is no part of `available`.
+    pub huge_pages: u64,
     pub usage: u64,
     /// The memory in use, without the file cache that the kernel can drop at once.
     pub working_set: u64,
@@ -34,6 +36,7 @@ impl HostMemory {
         HostMemory {
             total,
             available: bytes("MemAvailable"),
+            huge_pages: bytes("Hugetlb"),
             usage,
             working_set: usage.saturating_sub(bytes("Inactive(file)")),
             rss: bytes("AnonPages"),

@@ -27,8 +27,6 @@ use xebec_proto::pods::EventType;
 use xebec_proto::pods::pods_server::PodsServer;
 
 const SOCKET: &str = "pods-api.sock";
-/// How often the gate is read while it is off.
-const GATE_POLL: Duration = Duration::from_secs(10);
 /// How long a watch gathers updates before it takes the next snapshot.
 const BATCH: Duration = Duration::from_millis(50);
 
@@ -42,10 +40,11 @@ struct Service {
     rate_limit: RateLimit,
 }
 
-/// Serves the pods API in `directory` once its gate is on. Returns only if the socket fails or is removed.
+/// Serves the pods API in `directory` if its gate is on. Returns only if the socket fails or is removed.
 pub async fn serve(directory: PathBuf, pods: Arc<Pods>, encode: EncodePod) {
-    while !features::enabled(Gate::PodsAPI) {
-        tokio::time::sleep(GATE_POLL).await;
+    if !features::enabled(Gate::PodsAPI) {
+        // The agent starts again when the features change.
+        return std::future::pending().await;
     }
     let path = directory.join(SOCKET);
     let routes = Routes::new(PodsServer::new(Service {

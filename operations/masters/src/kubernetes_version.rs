@@ -44,7 +44,7 @@ pub(crate) async fn check_join(store: &Store, settings: &Values) -> Result<(), S
 }
 
 /// Returns the names of the masters that are members of the store, without the witness and without masters that have never started.
-fn members(store: &Store) -> Vec<String> {
+pub(crate) fn members(store: &Store) -> Vec<String> {
     let members = store.status().members.into_iter();
     let masters = members.filter(|one| !one.name.is_empty() && !store.is_witness(one.id));
     masters.map(|master| master.name).collect()

@@ -121,7 +121,10 @@ pub async fn decide(
                 return Err(SettingsError::OlderMaster { flags, reason });
             }
             check_node_addresses(options, &record.settings)?;
-            check_gates(&before, &record.settings, versions)?;
+            // This master has read its own configuration again.
+            let mut others = kubernetes_version::members(store);
+            others.retain(|master| master != name);
+            check_gates(&before, record, versions, &others)?;
         }
         // A first start records nothing yet, so that its flags can be corrected if it fails.
         if has_file {
@@ -175,18 +178,24 @@ async fn is_of_an_older_master(store: &Store) -> Result<bool> {
     Ok(!store.range(request).await?.kvs.is_empty())
 }
 
-/// Refuses to switch a feature gate while a master would ignore that.
+/// Refuses to switch a feature gate while a master would ignore that, or one of `masters` could not start afterwards.
 fn check_gates(
     before: &ClusterSettings,
-    after: &ClusterSettings,
+    record: &Record,
     versions: &Versions,
+    masters: &[String],
 ) -> Result<()> {
-    match versions.require(&kubernetes_version::SINCE, "feature gates") {
-        Some(reason) if before.features() != after.features() => Err(SettingsError::OlderMaster {
-            flags: differing(before, after),
-            reason,
-        }),
-        _ => Ok(()),
+    let after = &record.settings;
+    if before.features() == after.features() {
+        return Ok(());
+    }
+    if let Some(reason) = versions.require(&kubernetes_version::SINCE, "feature gates") {
+        let flags = differing(before, after);
+        return Err(SettingsError::OlderMaster { flags, reason });
+    }
+    match record.rollout.obstacles(masters, after.features()).pop() {
+        Some(obstacle) => Err(SettingsError::GateInUse(obstacle)),
+        None => Ok(()),
     }
 }
 

@@ -111,7 +111,7 @@ impl Manifests {
             features.enabled(Gate::ManifestBasedAdmissionControlConfig),
             FIELD,
             format!(
-                "Kubernetes {features} lacks ManifestBasedAdmissionControlConfig: remove this field until you have raised the cluster's version"
+                "Kubernetes {features} lacks ManifestBasedAdmissionControlConfig: remove this field until you have raised the cluster's version or switched that gate on"
             ),
         )?;
         require(directory.is_absolute(), FIELD, "must be an absolute path")?;

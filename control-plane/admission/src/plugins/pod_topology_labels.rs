@@ -28,6 +28,7 @@ impl Admission for PodTopologyLabels {
     fn handles(&self, attributes: &Attributes) -> bool {
         attributes.operation == Operation::Create
             && (attributes.is("", "pods") || attributes.is("", "pods/binding"))
+            && features::enabled(features::Gate::PodTopologyLabelsAdmission)
     }
 
     async fn admit(&self, attributes: &mut Attributes) -> Result<(), Status> {

@@ -20,13 +20,14 @@ pub(crate) fn is_accepted(headers: &HeaderMap) -> bool {
         .get(ACCEPT_ENCODING)
         .and_then(|v| v.to_str().ok())
         .unwrap_or_default();
-    accepted.split(',').any(|coding| {
+    let is_gzip = |coding: &str| {
         let (name, weight) = coding.split_once(';').unwrap_or((coding, "q=1"));
         let weight = weight
             .split_once('=')
             .and_then(|(_, q)| q.trim().parse::<f32>().ok());
         name.trim() == "gzip" && weight.is_some_and(|weight| weight > 0.0)
-    })
+    };
+    accepted.split(',').any(is_gzip) && features::enabled(features::Gate::APIResponseCompression)
 }
 
 /// Compresses a response that is large enough, piece by piece as it is sent.

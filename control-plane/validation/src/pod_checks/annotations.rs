@@ -58,7 +58,7 @@ pub(super) fn check(holder: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
     if let Some(cost) = holder
         .annotation(DELETION_COST)
-        .filter(|cost| !is_cost(cost))
+        .filter(|cost| !is_cost(cost) && features::enabled(features::Gate::PodDeletionCost))
     {
         let detail = "must be a 32bit integer";
         errors.push(FieldError::invalid(&path.key(DELETION_COST), cost, detail));

@@ -256,6 +256,9 @@ impl ServiceInfo {
         let health_check = spec
             .health_check_node_port
             .filter(|_| kind == "LoadBalancer" && external_local);
+        let external_ips = spec.external_ips.iter();
+        let external_ips =
+            external_ips.filter(|_| features::enabled(features::Gate::AllowServiceExternalIPs));
         Some(ServiceInfo {
             namespace: metadata.namespace.clone()?,
             name: metadata.name.clone()?,
@@ -267,7 +270,7 @@ impl ServiceInfo {
                 None
             },
             ports: compact(spec.ports.iter().flatten().filter_map(service_port)),
-            external_ips: addresses(spec.external_ips.iter().flatten()),
+            external_ips: addresses(external_ips.flatten()),
             load_balancer_ips,
             granted_ports: service
                 .status

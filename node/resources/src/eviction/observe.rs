@@ -75,8 +75,10 @@ impl Observer {
         match signal {
             Signal::Memory => {
                 let ([root, _], machine) = (self.groups(), HostMemory::read());
+                let counts_huge_pages =
+                    features::is_switched_off(features::Gate::HugepageAwareEviction);
                 let machine = Supply {
-                    free: machine.available,
+                    free: machine.available + u64::from(counts_huge_pages) * machine.huge_pages,
                     all: machine.total,
                 };
                 scarcest([Some(machine), memory(&root, host::memory_limit())])

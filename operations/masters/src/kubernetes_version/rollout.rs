@@ -78,13 +78,12 @@ impl Rollout {
     }
 
     /// Returns a line for each of the `members` whose configuration would not let it start with the features `to`.
-    pub(super) fn obstacles(&self, members: &[String], to: Features) -> Vec<String> {
+    pub(crate) fn obstacles(&self, members: &[String], to: Features) -> Vec<String> {
         let is_lacking = !to.enabled(Gate::ManifestBasedAdmissionControlConfig);
         let masters = self.with_manifests.iter();
         let masters = masters.filter(|master| is_lacking && members.contains(master));
-        let version = to.version();
         Vec::from_iter(masters.map(|master| {
-            format!("master {master}: {version} lacks staticManifestsDir; remove it from the admission configuration, and restart the master")
+            format!("master {master}: {to} lacks staticManifestsDir; remove it from the admission configuration, and restart the master")
         }))
     }
 

@@ -74,7 +74,8 @@ impl Api {
         self.update(|record| {
             let before = record.settings.clone();
             record.change(&change, user, Timestamp::now())?;
-            check_gates(&before, &record.settings, &self.versions)?;
+            let masters = crate::kubernetes_version::members(&self.store);
+            check_gates(&before, record, &self.versions, &masters)?;
             let vip = record.settings.api_vip;
             if let Some(vip) = vip.filter(|_| vip != before.api_vip) {
                 node::VirtualIp::check(vip, self.interface.as_deref())

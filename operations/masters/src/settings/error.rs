@@ -28,6 +28,8 @@ pub enum SettingsError {
     FamilyAtJoin,
     #[error("{flags}: {reason}")]
     OlderMaster { flags: String, reason: String },
+    #[error("feature-gates: {0}")]
+    GateInUse(String),
     #[error("api-vip: this master could not hold it: {0}")]
     UnusableVip(Box<dyn std::error::Error + Send + Sync>),
     #[error("api-vip: {0} is the address of a master: choose an unused address of its subnet")]

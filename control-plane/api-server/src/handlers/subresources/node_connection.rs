@@ -105,6 +105,9 @@ pub(super) async fn port_forward(
 
 /// Authorizes the verb `create`, so that a stream opened by a GET (WebSocket) needs the same permission as one opened by a POST.
 fn may_open(core: &Core, cx: &Context) -> Result<(), Status> {
+    if !features::enabled(features::Gate::AuthorizePodWebsocketUpgradeCreatePermission) {
+        return Ok(());
+    }
     let info = RequestInfo {
         verb: "create",
         ..cx.info.clone()

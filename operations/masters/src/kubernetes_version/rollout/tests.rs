@@ -134,4 +134,6 @@ fn admission_manifests_of_a_member_prevent_a_lowering() {
         "{found:?}"
     );
     assert!(rollout.obstacles(&members, new).is_empty());
+    let switched = new.with(Gate::ManifestBasedAdmissionControlConfig, false);
+    assert_eq!(rollout.obstacles(&members, switched).len(), 1);
 }
