@@ -88,7 +88,11 @@ pub async fn run(args: ServerArgs) -> Result<()> {
         return masters::reset(&server).await;
     }
     args.expected_settings()?;
-    let (security, bucket) = load_configuration(&args)?;
+    let (security, bucket) = load_configuration(&args).or_else(|_| {
+        // The cluster may have gained features while this master was down. `adopt_features` loads the files again once they are known.
+        features::set(features::Features::of(features::KubernetesVersion::NEWEST));
+        load_under_current_features(&args)
+    })?;
     for warning in &security.warnings {
         tracing::warn!("{warning}");
     }
@@ -123,6 +127,10 @@ pub(super) fn load_configuration(args: &ServerArgs) -> Result<(Security, Option<
     if let Ok(settings) = args.expected_settings() {
         features::set(settings.features());
     }
+    load_under_current_features(args)
+}
+
+fn load_under_current_features(args: &ServerArgs) -> Result<(Security, Option<backups::Bucket>)> {
     args.inflight.check()?;
     args.master_options().pre_shared_tokens()?;
     args.timers.fixed()?;

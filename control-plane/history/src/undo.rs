@@ -15,8 +15,10 @@ mod targets;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
+use api_machinery::versions::unavailable;
 use api_machinery::{SignedDuration, Status, Timestamp};
 use futures::{StreamExt, stream};
+use serde_json::Value;
 
 use crate::api::{Action, Effect, Failure, Plan, Step, UNDOS};
 use crate::caller::Caller;
@@ -158,12 +160,22 @@ impl<'a> Undo<'a> {
 
     async fn decide(&self, target: &Target) -> Result<Decision, Status> {
         let current = self.objects.get(&target.entry).await?;
+        let kind = self.objects.kind(&target.entry);
+        let lacking = |object: &Value| match &kind {
+            Some(kind) => unavailable(kind, object, features::current()),
+            None => Vec::new(),
+        };
+        // The API keeps the fields of a disabled feature in an object that already has them.
+        let kept = current.as_ref().map(lacking).unwrap_or_default();
         let decision = match target.goal {
             Goal::Delete => self.decide_creation(target, current.as_ref()),
             Goal::Revert => self.decide_updates(target, current).await?,
             Goal::Restore => self.decide_deletion(target, current).await?,
             Goal::Keep => revert::keep_claim(target, current),
         };
+        let mut lost = lacking(&decision.body);
+        lost.retain(|path| decision.effect == Effect::Restore || !kept.contains(path));
+        let decision = decision.losing(&lost, self.caller.query.overwrite);
         Ok(decision.authorized(self.caller, &target.entry).await)
     }
 

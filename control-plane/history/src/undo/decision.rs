@@ -60,6 +60,27 @@ impl Decision {
         }
     }
 
+    /// Makes a conflict of a write whose body has the fields `lost`, which the cluster's version or gates lack, and the API would drop.
+    pub fn losing(self, lost: &[String], overwrite: bool) -> Self {
+        if lost.is_empty() || !self.effect.writes() {
+            return self;
+        }
+        let lacks = format!(
+            "Kubernetes {} lacks {}",
+            features::current(),
+            lost.join(", ")
+        );
+        if !overwrite {
+            let note = format!("{lacks}; --overwrite writes the object without that");
+            return Self::new(Effect::Conflict, note);
+        }
+        let note = match self.note.as_str() {
+            "" => lacks,
+            earlier => format!("{earlier}; {lacks}"),
+        };
+        self.noted(note)
+    }
+
     pub fn step(self, entry: &Entry) -> Step {
         Step {
             effect: self.effect,
@@ -135,5 +156,25 @@ impl Decision {
                 marks,
             )
             .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_that_would_lose_a_field_needs_overwrite_and_names_the_field() {
+        let restore = || Decision::write(Effect::Restore, Value::Null);
+        assert!(restore().losing(&[], false).effect.writes());
+        for overwrite in [false, true] {
+            let decision = restore().losing(&["spec.new".to_owned()], overwrite);
+            assert_eq!(decision.effect.writes(), overwrite);
+            assert!(
+                decision.note.contains("lacks spec.new"),
+                "{}",
+                decision.note
+            );
+        }
     }
 }

@@ -124,8 +124,12 @@ fn fields_that_a_version_lacks_are_named_unless_they_are_reports_or_defaults() {
         json!({"spec": {"validations": validations}}),
     );
     let mode = pod(json!({"volumes": [{"emptyDir": {"mode": 448}}]}));
+    let patch = json!({"spec": {"template": {"$patch": "replace", "spec": bundle["spec"]}}});
+    let revision = object("apps/v1", "ControllerRevision", json!({"data": patch}));
     #[rustfmt::skip]
     let cases = [
+        (OLD, revision.clone(), "data.spec.template.spec.volumes[0].projected.sources[1].clusterTrustBundle"),
+        (NEW, revision, ""),
         (OLD, bundle.clone(), "spec.volumes[0].projected.sources[1].clusterTrustBundle"),
         (NEW, bundle, ""),
         (OLD, policy.clone(), "spec.validations[1].expression"),

@@ -45,6 +45,13 @@ pub fn unavailable(kind: &Kind, object: &Value, features: Features) -> Vec<Strin
     if let Some(root) = root.filter(|_| !kind.is_custom()) {
         search.value(Type::Struct(root), object, "");
     }
+    // The revision of a StatefulSet or DaemonSet is a patch with its pod template, which is stored in `spec` as it does in a PodTemplate.
+    if (group, &*kind.kind) == ("apps", "ControllerRevision")
+        && let Some(spec) = object.field(&["data", "spec"])
+        && let Some(template) = search.schema.kind("", "v1", "PodTemplate")
+    {
+        search.value(Type::Struct(template), spec, "data.spec");
+    }
     if (group, &*kind.kind) == ("autoscaling", "HorizontalPodAutoscaler")
         && object.number(&["spec", "minReplicas"]) == Some(0)
         && !features.enabled(Gate::HPAScaleToZero)
