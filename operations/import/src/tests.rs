@@ -157,3 +157,13 @@ fn only_services_of_the_k3s_load_balancer_lose_their_addresses() {
             .eq([false, true])
     );
 }
+
+#[test]
+fn an_object_keeps_the_fields_of_a_newer_version_and_gains_none() {
+    let stored = protobuf("storage.k8s.io/v1", "CSINode");
+    let old = convert(&mut converter(), "csinodes/a", stored).unwrap();
+    assert_eq!(old.get("status"), None);
+    let stored = json!({"apiVersion": "storage.k8s.io/v1", "kind": "CSINode", "metadata": {"name": "a"}, "status": {}});
+    let new = convert(&mut converter(), "csinodes/a", stored.to_string()).unwrap();
+    assert_eq!(new.get("status"), Some(&json!({})));
+}

@@ -18,9 +18,27 @@ use crate::ConvertError;
 
 const BETA_CRD: &str = "apiextensions.k8s.io/v1beta1";
 
-/// Returns the schema with which objects are read. The source's version is known only once all of them have been read.
-fn schema() -> &'static Schema {
-    Schema::of(KubernetesVersion::NEWEST)
+/// Decodes and defaults the object with the oldest schema that has all of its fields, so that it gains no field that the source's version
+/// lacks. That version is known only once all objects have been read. Returns `None` if no schema has the object's kind.
+fn completed(kind: &Kind, object: &Value) -> Result<Option<Value>, ConvertError> {
+    let mut found = None;
+    for schema in KubernetesVersion::SUPPORTED.map(Schema::of) {
+        let Some(id) = schema.kind(&kind.group, &kind.storage_version, object.kind()) else {
+            continue;
+        };
+        let mut decoded = object.clone();
+        let unknown = decode(schema, id, &mut decoded, Form::Complete)
+            .map_err(|error| ConvertError::Damaged(error.to_string()))?;
+        // Fields that no version has are no reason to prefer a newer schema.
+        if found.as_ref().is_none_or(|(lost, _)| unknown.len() < *lost) {
+            apply_defaults(schema, id, &mut decoded);
+            found = Some((unknown.len(), decoded));
+        }
+        if unknown.is_empty() {
+            break;
+        }
+    }
+    Ok(found.map(|(_, decoded)| decoded))
 }
 
 /// Returns whether this version of a kind has the same fields as `v1`, except for those that this module converts.
@@ -37,7 +55,7 @@ fn reads_as_v1(api_version: &str, kind: &str) -> bool {
 
 /// The object with today's defaults, as a current kube-apiserver would read it.
 pub fn built_in(kind: &Kind, stored: &[u8]) -> Result<Value, ConvertError> {
-    let (schema, v1) = (schema(), kind.api_version("v1"));
+    let v1 = kind.api_version("v1");
     let (mut object, written_as) = if is_protobuf(stored) {
         from_protobuf(stored, &v1)?
     } else {
@@ -57,17 +75,11 @@ pub fn built_in(kind: &Kind, stored: &[u8]) -> Result<Value, ConvertError> {
         _ => {}
     }
     api_server::to_storage_version(&mut object);
-    let id = schema.kind(&kind.group, &kind.storage_version, object.kind());
-    let id = id.filter(|_| object.api_version() == kind.api_version(&kind.storage_version));
-    let id = id.ok_or(ConvertError::Version(written_as))?;
-    decode(schema, id, &mut object, Form::Complete)
-        .map_err(|error| ConvertError::Damaged(error.to_string()))?;
-    apply_defaults(schema, id, &mut object);
-    validation::strategy_for(&kind.group, &kind.kind).default(&mut object);
-    // The newest schema adds this field, which the source's version may lack.
-    if kind.kind == "CSINode" && object["status"] == json!({}) {
-        object.remove_field(&["status"]);
+    if object.api_version() != kind.api_version(&kind.storage_version) {
+        return Err(ConvertError::Version(written_as));
     }
+    let mut object = completed(kind, &object)?.ok_or(ConvertError::Version(written_as))?;
+    validation::strategy_for(&kind.group, &kind.kind).default(&mut object);
     object.remove_field(&["metadata", "selfLink"]);
     object.remove_field(&["metadata", "resourceVersion"]);
     Ok(object)
@@ -75,7 +87,8 @@ pub fn built_in(kind: &Kind, stored: &[u8]) -> Result<Value, ConvertError> {
 
 /// Decodes a stored protobuf object, and returns it with the version that it was written in.
 fn from_protobuf(stored: &[u8], v1: &str) -> Result<(Value, String), ConvertError> {
-    let read = |bytes: &[u8]| decode_protobuf(schema(), bytes, ("", ""));
+    let newest = Schema::of(KubernetesVersion::NEWEST);
+    let read = |bytes: &[u8]| decode_protobuf(newest, bytes, ("", ""));
     let damaged = |error: ProtobufError| ConvertError::Damaged(error.to_string());
     match read(stored) {
         Ok(object) => {
