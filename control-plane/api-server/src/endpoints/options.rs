@@ -82,6 +82,15 @@ fn number<T: std::str::FromStr>(text: &str) -> Result<Option<T>, Status> {
 }
 
 impl Query {
+    /// Returns the most objects that a list returns, or 0 for all. As upstream's cache does, a list at `resourceVersion=0` ignores `limit`.
+    pub(crate) fn page_limit(&self) -> usize {
+        if self.resource_version == "0" && self.continue_token.is_empty() {
+            0
+        } else {
+            self.limit
+        }
+    }
+
     /// Parses a raw query string.
     ///
     /// # Errors

@@ -228,3 +228,13 @@ fn metadata_only(mut object: Value, version: &str) -> Value {
     partial["metadata"] = object["metadata"].take();
     partial
 }
+
+/// Gives a success Status the resourceVersion of the object that was written or deleted, so that a client can wait for its cache to show it.
+pub(crate) fn with_version_of(written: &[u8], mut status: Value) -> Value {
+    if api_machinery::versions::since(features::KubernetesVersion::V1_37)
+        && let Some(version) = api_machinery::scan::metadata_text(written, "resourceVersion")
+    {
+        status["metadata"]["resourceVersion"] = version.into_owned().into();
+    }
+    status
+}

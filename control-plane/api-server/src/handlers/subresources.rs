@@ -17,7 +17,7 @@ use api_machinery::Status;
 use auth::RequestInfo;
 
 use crate::endpoints::body::RequestBody;
-use crate::endpoints::{Context, Response};
+use crate::endpoints::{Context, Response, render};
 use crate::handlers::{Core, virtual_resources};
 use crate::registry::Resource;
 
@@ -105,3 +105,13 @@ pub(crate) async fn run(
 
 #[cfg(test)]
 mod tests;
+
+/// Answers a binding or an eviction, which has left its pod in the state `pod`.
+fn created(cx: &Context, pod: &[u8]) -> Result<Response, Status> {
+    let status = serde_json::json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
+    render::value(
+        cx,
+        http::StatusCode::CREATED,
+        &render::with_version_of(pod, status),
+    )
+}

@@ -57,8 +57,9 @@ pub(crate) fn seats(
         .registry
         .resource(request.api_group, request.api_version, request.resource);
     let stored = resource.and_then(|r| Some(r.source()?.len())).unwrap_or(0);
-    let is_page =
-        query.limit > 0 && query.label_selector.is_empty() && query.field_selector.is_empty();
+    let is_page = query.page_limit() > 0
+        && query.label_selector.is_empty()
+        && query.field_selector.is_empty();
     let scanned = if is_page {
         stored.min(query.limit)
     } else {

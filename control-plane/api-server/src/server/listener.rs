@@ -180,6 +180,8 @@ where
         .http1()
         .timer(TokioTimer::new())
         .max_buf_size(CONNECTION_BUFFER_BYTES)
+        // Impersonation sends one header for each group, and the default is 100.
+        .max_headers(dialer::MAX_HEADERS)
         .header_read_timeout(HEADER_TIMEOUT);
     builder
         .http2()

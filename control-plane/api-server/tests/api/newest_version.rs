@@ -106,3 +106,63 @@ async fn get_with_an_invalid_resource_version_is_a_bad_request() {
     let outcome = server.get(&format!("{MAPS}/a?resourceVersion=x")).await;
     assert_eq!(outcome.expect_err("rejected").code, 400);
 }
+
+#[tokio::test]
+async fn answers_to_delete_binding_and_eviction_have_a_resource_version() {
+    const PODS: &str = "/api/v1/namespaces/default/pods";
+    for (version, expected) in [
+        (KubernetesVersion::V1_36, false),
+        (KubernetesVersion::V1_37, true),
+    ] {
+        let server = start_at(version, &MemoryStore::default()).await;
+        server.post(MAPS, &map("a", "")).await.expect("created");
+        let pod = server.post(PODS, &crate::pod("p")).await.expect("created");
+        let binding = json!({"apiVersion": "v1", "kind": "Binding", "metadata": {"name": "p"}, "target": {"name": "n"}});
+        let eviction =
+            json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}});
+        let answers = [
+            server.delete(&format!("{MAPS}/a"), &json!({})).await,
+            server.post(&format!("{PODS}/p/binding"), &binding).await,
+            server.post(&format!("{PODS}/p/eviction"), &eviction).await,
+        ];
+        let revision = |object: &Value| {
+            object["metadata"]["resourceVersion"]
+                .as_str()?
+                .parse::<u64>()
+                .ok()
+        };
+        for answer in answers {
+            let answer = answer.expect("accepted");
+            assert_eq!(revision(&answer) > revision(&pod), expected, "{answer}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn list_at_resource_version_zero_ignores_its_limit() {
+    let server = start_at(KubernetesVersion::NEWEST, &MemoryStore::default()).await;
+    for name in ["a", "b"] {
+        server.post(MAPS, &map(name, "")).await.expect("created");
+    }
+    for (query, is_paged) in [("limit=1", true), ("limit=1&resourceVersion=0", false)] {
+        let list = server
+            .get(&format!("{MAPS}?{query}"))
+            .await
+            .expect("listed");
+        assert_eq!(
+            list["items"].as_array().expect("items").len() == 1,
+            is_paged,
+            "{query}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn request_may_have_hundreds_of_headers() {
+    let server = start_at(KubernetesVersion::NEWEST, &MemoryStore::default()).await;
+    let headers = "X-Group: a\r\n".repeat(500);
+    let (head, _) = server
+        .http(&format!("GET {MAPS} HTTP/1.1\r\nHost: a\r\n{headers}\r\n"))
+        .await;
+    assert!(head.to_lowercase().starts_with("http/1.1 200"), "{head}");
+}

@@ -4,6 +4,7 @@
 //! Upstream: `plugin/pkg/auth/authenticator/token/bootstrap`.
 
 use api_client::ObjectReader;
+use api_machinery::parse_time;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
@@ -46,7 +47,7 @@ pub(crate) fn bootstrap_user(
     }
     if let Some(expiration) = data(&object, "expiration").filter(|e| !e.is_empty()) {
         // One that cannot be read has passed.
-        let expiration: Timestamp = std::str::from_utf8(&expiration).ok()?.parse().ok()?;
+        let expiration = parse_time(std::str::from_utf8(&expiration).ok()?).ok()?;
         if expiration <= now {
             return None;
         }

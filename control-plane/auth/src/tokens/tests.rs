@@ -209,6 +209,8 @@ fn only_valid_bootstrap_tokens_authenticate() {
     assert_eq!(check("abcdeg.0123456789abcdef"), None);
     put("2001-01-01T00:00:00Z", "");
     assert_eq!(check("abcdef.0123456789abcdef"), None);
+    put("2099-01-01 00:00Z", "");
+    assert_eq!(check("abcdef.0123456789abcdef"), None);
     put("", "system:masters");
     assert_eq!(check("abcdef.0123456789abcdef"), None);
 }

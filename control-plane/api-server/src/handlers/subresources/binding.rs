@@ -1,7 +1,5 @@
 //! `pods/binding`: gives a pod its node, once.
 
-use std::sync::LazyLock;
-
 use admission::Operation;
 use api_machinery::versions::since;
 use api_machinery::{
@@ -10,12 +8,11 @@ use api_machinery::{
 };
 use auth::RequestInfo;
 use features::KubernetesVersion;
-use http::StatusCode;
 use serde_json::{Value, json};
 
 use crate::endpoints::body::RequestBody;
 use crate::endpoints::decoding::Expected;
-use crate::endpoints::{Context, Response, render};
+use crate::endpoints::{Context, Response};
 use crate::handlers::preconditions::{self, Field};
 use crate::handlers::verbs::UpdatePath;
 use crate::handlers::{Core, admission_chain, verbs, virtual_resources};
@@ -25,10 +22,6 @@ const EXPECTED: Expected<'static> = Expected {
     api_version: "v1",
     kind: "Binding",
 };
-
-static DONE: LazyLock<Value> = LazyLock::new(
-    || json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201}),
-);
 
 pub(super) async fn run(
     core: &Core,
@@ -74,7 +67,7 @@ async fn assign(
     core.validate(&attributes).await?;
     let binding = attributes.object.unwrap_or_default();
     let change = |pod: &Value| bound(resource, pod, &binding);
-    verbs::update_object(
+    let pod = verbs::update_object(
         core,
         cx,
         resource,
@@ -83,7 +76,7 @@ async fn assign(
         dry_run,
     )
     .await?;
-    render::value(cx, StatusCode::CREATED, &DONE)
+    super::created(cx, &pod)
 }
 
 /// Checks the target of a binding.

@@ -9,13 +9,13 @@ use api_machinery::versions::since;
 use api_machinery::{
     LabelSelector, ObjectExt, ObjectMutExt, Reason, Status, StatusCause, Timestamp, format_time,
 };
+use bytes::Bytes;
 use features::KubernetesVersion;
-use http::StatusCode;
 use serde_json::{Value, json};
 
 use crate::endpoints::body::RequestBody;
 use crate::endpoints::decoding::Expected;
-use crate::endpoints::{Context, Response, decoding, render};
+use crate::endpoints::{Context, Response, decoding};
 use crate::handlers::verbs::UpdatePath;
 use crate::handlers::write::Outcome;
 use crate::handlers::{Core, admission_chain, preconditions, verbs, virtual_resources, write};
@@ -57,9 +57,7 @@ pub(super) async fn run(
     let mut options = options_of(cx, attributes.object.as_ref().unwrap_or(&Value::Null))?;
     options.dry_run |= dry_run;
     core.validate(&attributes).await?;
-    evict(core, cx, resource, &options).await?;
-    let done = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
-    render::value(cx, StatusCode::CREATED, &done)
+    super::created(cx, &evict(core, cx, resource, &options).await?)
 }
 
 fn options_of(cx: &Context, eviction: &Value) -> Result<DeleteOptions, Status> {
@@ -76,7 +74,7 @@ async fn evict(
     cx: &Context,
     resource: &Resource,
     options: &DeleteOptions,
-) -> Result<(), Status> {
+) -> Result<Bytes, Status> {
     // Who names a version wants that one or none.
     let own_version = options.resource_version.is_some();
     let pinned = |pod: &CachedObject| {
@@ -113,7 +111,7 @@ async fn evict_healthy(
     pod: &Arc<CachedObject>,
     options: &DeleteOptions,
     pinned: &DeleteOptions,
-) -> Result<(), Status> {
+) -> Result<Bytes, Status> {
     for _ in 0..ATTEMPTS_LIMIT {
         return match take_from_budget(core, cx, pod, options.dry_run).await? {
             Obstacle::Changed => continue,
@@ -130,13 +128,13 @@ async fn evict_healthy(
     Err(Status::timeout(why, 10))
 }
 
-/// Marks the pod as evicted, then deletes it.
+/// Marks the pod as evicted, then deletes it. Returns its last state.
 async fn remove(
     core: &Core,
     cx: &Context,
     resource: &Resource,
     options: &DeleteOptions,
-) -> Result<(), Status> {
+) -> Result<Bytes, Status> {
     let mut options = options.clone();
     if !options.dry_run {
         let change = |pod: &Value| {
@@ -165,7 +163,7 @@ async fn remove(
     }
     verbs::delete_object(core, cx, resource, &cx.info.name, &options, &|_| Ok(()))
         .await
-        .map(drop)
+        .map(|deleted| deleted.json)
 }
 
 fn pod_is_over(pod: &Value) -> bool {

@@ -51,11 +51,9 @@ pub(super) async fn run(
     }
     let deleted = delete_object(core, cx, resource, &cx.info.name, &options, &|_| Ok(())).await?;
     if deleted.removed && !resource.strategy_options.returns_deleted {
-        return render::value(
-            cx,
-            StatusCode::OK,
-            &gone(resource, &cx.info.name, &deleted.uid),
-        );
+        let status = gone(resource, &cx.info.name, &deleted.uid);
+        let status = render::with_version_of(&deleted.json, status);
+        return render::value(cx, StatusCode::OK, &status);
     }
     let accepted = !deleted.removed && options.orphan_dependents == Some(false);
     let status = if accepted {

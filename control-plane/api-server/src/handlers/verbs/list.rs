@@ -30,7 +30,7 @@ pub(super) async fn read(
 ) -> Result<(ListMeta, Vec<Arc<CachedObject>>), Status> {
     let mut scope = cx.scope(resource)?;
     let mut page = Page {
-        limit: cx.query.limit,
+        limit: cx.query.page_limit(),
         ..Page::default()
     };
     let selected = if cx.query.continue_token.is_empty() {
