@@ -226,6 +226,15 @@ fn estimated_costs_match_upstream() {
 }
 
 #[test]
+fn a_part_of_a_url_is_no_longer_than_the_url() {
+    features::set(features::Features::of(features::KubernetesVersion::V1_37));
+    let schema = Node::new(json!({"type": "string", "maxLength": 100}));
+    let environment = Environment::for_rule(&schema, false).expect("a string has a type");
+    let rule = environment.check("url(self).getHost().matches('^a+$')");
+    assert!(rule.expect("a rule").cost().max < 1000);
+}
+
+#[test]
 fn a_mutation_result_converts_to_json() {
     let environment = Environment::new().with_patches();
     let checked = environment

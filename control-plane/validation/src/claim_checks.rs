@@ -49,7 +49,7 @@ pub(super) fn claim_spec_warnings(spec: &Value, path: &FieldPath<'_>) -> Vec<Str
         let amount = Quantity::parse(spec.text(&["resources", field, "storage"])).ok()?;
         let list = resources.child(field);
         let path = list.key("storage");
-        (amount.milli_value() % 1000 != 0).then(|| {
+        (!amount.is_whole()).then(|| {
             format!("{path}: fractional byte value \"{amount}\" is invalid, must be an integer")
         })
     };

@@ -4,9 +4,11 @@
 
 use std::collections::HashSet;
 
+use api_machinery::versions::since;
 use api_machinery::{
     FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp, as_internal, go_quote,
 };
+use features::KubernetesVersion;
 use serde_json::Value;
 
 use super::RestStrategy;
@@ -121,15 +123,24 @@ fn change(object: &Value, old: &Value, errors: &mut Errors) {
         }
     }
     let spec = FieldPath::root("spec");
+    let cidrs = |object: &Value| object.list(&["spec", "podCIDRs"]).to_vec();
+    let (new, before) = (cidrs(object), cidrs(old));
+    let is_cleared = new.is_empty() && !before.is_empty() && since(KubernetesVersion::V1_37);
+    if is_cleared {
+        let why = "field cannot be cleared once set";
+        errors.push(FieldError::invalid(
+            &spec.child("podCIDRs"),
+            Value::Null,
+            why,
+        ));
+    }
     let mut keep = |field: &str, name: &str| {
         let why = format!("node updates may not change {name} except from \"\" to valid");
         errors.push(FieldError::forbidden(&spec.child(field), why));
     };
-    let cidrs = |object: &Value| object.list(&["spec", "podCIDRs"]).to_vec();
-    let (new, before) = (cidrs(object), cidrs(old));
     // Unlike upstream, a node may gain the second family, so that a running cluster can become dual-stack.
     let gains_family = before.len() == 1 && new.len() == 2 && new[0] == before[0];
-    if !before.is_empty() && new.len() != before.len() && !gains_family {
+    if !before.is_empty() && new.len() != before.len() && !gains_family && !is_cleared {
         keep("podCIDRs", "podCIDR");
     } else {
         let changed = new.iter().zip(&before).filter(|(new, old)| new != old);

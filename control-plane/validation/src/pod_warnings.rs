@@ -264,7 +264,7 @@ fn doubles(spec: &Value, path: &FieldPath<'_>, warnings: &mut Warnings) {
 fn fraction(amount: Option<&Value>, path: &FieldPath<'_>, warnings: &mut Warnings) {
     let amount = amount.and_then(Value::as_str).map(Quantity::parse);
     if let Some(Ok(amount)) = amount
-        && amount.milli_value() % 1000 != 0
+        && !amount.is_whole()
     {
         let what = format!("fractional byte value \"{amount}\" is invalid, must be an integer");
         warnings.add(path, what);

@@ -42,20 +42,23 @@ const CONFLICTING_SCOPES: [[&str; 2]; 2] = [
 
 pub(super) struct ResourceQuota;
 
+fn validate_spec(spec: &Value, old: &Value, errors: &mut Errors) {
+    let path = FieldPath::root("spec");
+    amounts(spec, old, "hard", &path, errors);
+    scopes(spec, &path.child("scopes"), errors);
+    if let Some(selector) = spec.field(&["scopeSelector"]) {
+        let path = path.child("scopeSelector.matchExpressions");
+        scope_selector(spec, selector, &path, errors);
+    }
+}
+
 impl RestStrategy for ResourceQuota {
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
-        let spec = &object["spec"];
-        let path = FieldPath::root("spec");
-        amounts(spec, "hard", &path, errors);
-        scopes(spec, &path.child("scopes"), errors);
-        if let Some(selector) = spec.field(&["scopeSelector"]) {
-            let path = path.child("scopeSelector.matchExpressions");
-            scope_selector(spec, selector, &path, errors);
-        }
+        validate_spec(&object["spec"], &Value::Null, errors);
     }
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
-        self.validate_create(object, errors);
+        validate_spec(&object["spec"], old, errors);
         let scopes = |object: &Value| -> HashSet<String> {
             let scopes = object.list(&["spec", "scopes"]).iter();
             scopes
@@ -71,10 +74,10 @@ impl RestStrategy for ResourceQuota {
         }
     }
 
-    fn validate_status_update(&self, object: &Value, _old: &Value, errors: &mut Errors) {
+    fn validate_status_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
         let path = FieldPath::root("status");
-        amounts(&object["status"], "hard", &path, errors);
-        amounts(&object["status"], "used", &path, errors);
+        amounts(&object["status"], old, "hard", &path, errors);
+        amounts(&object["status"], old, "used", &path, errors);
     }
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
@@ -102,7 +105,8 @@ impl RestStrategy for ResourceQuota {
     }
 }
 
-fn amounts(part: &Value, field: &str, path: &FieldPath<'_>, errors: &mut Errors) {
+/// Validates a list of amounts. An amount that the `old` quota already holds passes, so that one from an import blocks no update.
+fn amounts(part: &Value, old: &Value, field: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     let path = path.child(field);
     for (name, value) in part.map(&[field]).into_iter().flatten() {
         let path = path.key(name);
@@ -111,7 +115,10 @@ fn amounts(part: &Value, field: &str, path: &FieldPath<'_>, errors: &mut Errors)
             let why = "must be a standard resource for quota";
             errors.push(FieldError::invalid(&path, name.as_str(), why));
         }
-        resource_amount(name, value, &path, errors);
+        let holds = |part| old.field(&[part, field, name]) == Some(value);
+        if !holds("spec") && !holds("status") {
+            resource_amount(name, value, &path, errors);
+        }
     }
 }
 

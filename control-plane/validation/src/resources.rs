@@ -107,9 +107,7 @@ pub(super) fn resource_amount(
     if amount.sign() < 0 {
         reject("must be greater than or equal to 0");
     }
-    if (COUNTED.contains(&name) || is_extended_resource_name(name))
-        && amount.milli_value() % 1000 != 0
-    {
+    if (COUNTED.contains(&name) || is_extended_resource_name(name)) && !amount.is_whole() {
         reject("must be an integer");
     }
 }
@@ -117,7 +115,7 @@ pub(super) fn resource_amount(
 /// Returns an error if an amount of huge pages is not a multiple of the page size.
 pub(super) fn huge_pages_error(name: &str, amount: Quantity) -> Option<String> {
     let page = Quantity::parse(name.strip_prefix(HUGE_PAGES)?).ok();
-    let page = page.filter(|page| page.sign() > 0 && page.milli_value() % 1000 == 0);
+    let page = page.filter(|page| page.sign() > 0 && page.is_whole());
     let is_whole = page.is_some_and(|page| amount.value() % page.value() == 0);
     (!is_whole).then(|| format!("{amount} is not positive integer multiple of {name}"))
 }

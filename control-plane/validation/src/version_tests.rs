@@ -183,3 +183,44 @@ fn webhook_that_names_a_review_gets_a_warning() {
         ],
     );
 }
+
+fn update_errors(kind: &str, object: &Value, old: &Value) -> Vec<String> {
+    let mut errors = FieldErrors::new();
+    strategy_for("", kind).validate_update(object, old, &mut errors);
+    errors.iter().map(ToString::to_string).collect()
+}
+
+#[test]
+fn update_may_keep_sys_admin_without_privilege_escalation() {
+    let context =
+        json!({"allowPrivilegeEscalation": false, "capabilities": {"add": ["CAP_SYS_ADMIN"]}});
+    let pod = pod(json!({"securityContext": context}));
+    let errors = || {
+        let mut errors = update_errors("Pod", &pod, &pod);
+        errors.retain(|error| error.contains("CAP_SYS_ADMIN"));
+        errors
+    };
+    check(errors, ["CAP_SYS_ADMIN", ""]);
+    check(
+        || created(strategy_for("", "Pod"), pod.clone()),
+        ["CAP_SYS_ADMIN"; 2],
+    );
+}
+
+#[test]
+fn pod_ranges_of_a_node_cannot_be_cleared() {
+    let old = json!({"spec": {"podCIDRs": ["10.0.0.0/24"]}});
+    let errors = || update_errors("Node", &json!({"spec": {}}), &old);
+    check(
+        errors,
+        ["may not change podCIDR", "field cannot be cleared once set"],
+    );
+}
+
+#[test]
+fn quota_keeps_an_invalid_amount_that_it_already_holds() {
+    let quota = |pods: &str| json!({"spec": {"hard": {"pods": pods}}});
+    let errors = |old| update_errors("ResourceQuota", &quota("1500m"), &quota(old));
+    check(|| errors("1500m"), ["", ""]);
+    check(|| errors("1"), ["must be an integer"; 2]);
+}

@@ -101,14 +101,19 @@ impl Quantity {
         }
     }
 
-    /// Whole units, rounded up (upstream's `Value`).
+    /// Whole units, rounded away from zero (upstream's `Value`).
     pub fn value(self) -> i64 {
-        clamp(ceil_divide(self.nanos, NANO))
+        clamp(divide_away_from_zero(self.nanos, NANO))
     }
 
-    /// Thousandths, rounded up (upstream's `MilliValue`).
+    /// Thousandths, rounded away from zero (upstream's `MilliValue`).
     pub fn milli_value(self) -> i64 {
-        clamp(ceil_divide(self.nanos, 1_000_000))
+        clamp(divide_away_from_zero(self.nanos, 1_000_000))
+    }
+
+    /// Returns whether the amount is a whole number once it is rounded to thousandths, which is upstream's test for an integer.
+    pub fn is_whole(self) -> bool {
+        self.is_saturated() || divide_away_from_zero(self.nanos, 1_000_000) % 1000 == 0
     }
 
     /// Returns the amount as a float, which may lose precision.
@@ -346,9 +351,8 @@ fn binary_nanos(parts: &Parts<'_>, power: u32) -> i128 {
         .saturating_add(carried + i128::from(!exact))
 }
 
-/// Divides and rounds towards positive infinity.
-fn ceil_divide(value: i128, divisor: i128) -> i128 {
-    value.div_euclid(divisor) + i128::from(value.rem_euclid(divisor) != 0)
+fn divide_away_from_zero(value: i128, divisor: i128) -> i128 {
+    value / divisor + (value % divisor).signum()
 }
 
 fn clamp(value: i128) -> i64 {
@@ -417,13 +421,24 @@ mod tests {
     }
 
     #[test]
-    fn integer_values_of_quantities_round_up() {
+    fn amounts_beyond_64_bits_of_thousandths_are_whole() {
+        let is_whole = |text| Quantity::parse(text).expect("valid").is_whole();
+        assert_eq!(["2", "10P", "8Ei", "1e40"].map(is_whole), [true; 4]);
+        assert_eq!(
+            ["1.5", "-1m", "10000000000000000.5"].map(is_whole),
+            [false; 3]
+        );
+    }
+
+    #[test]
+    fn integer_values_of_quantities_round_away_from_zero() {
         let milli = |text| Quantity::parse(text).expect("valid").milli_value();
         assert_eq!(
             (milli("1.5"), milli("1u"), milli("-1500m")),
             (1500, 1, -1500)
         );
         assert_eq!(Quantity::parse("1m").expect("valid").value(), 1);
+        assert_eq!(Quantity::parse("-1m").expect("valid").value(), -1);
         assert_eq!(Quantity::parse("1Gi").expect("valid").value(), 1 << 30);
     }
 

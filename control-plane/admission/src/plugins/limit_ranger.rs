@@ -7,9 +7,11 @@
 use std::sync::Arc;
 
 use api_client::ObjectReader;
+use api_machinery::versions::since;
 use api_machinery::{ObjectExt, Quantity, Status};
 use async_trait::async_trait;
 use component_helpers::resource::{Field, Options, ResourceList, pod_total, quantities};
+use features::KubernetesVersion;
 use serde_json::{Value, json};
 
 use super::{aggregate, forbid};
@@ -71,6 +73,9 @@ impl Admission for LimitRanger {
         {
             return Ok(());
         }
+        // An update is not rejected for values that it leaves alone.
+        let old = attributes.old.as_deref();
+        let old = old.filter(|_| since(KubernetesVersion::V1_37));
         for range in self
             .reader
             .list("", "limitranges", Some(&attributes.namespace))
@@ -78,8 +83,8 @@ impl Admission for LimitRanger {
             let mut errors = Vec::new();
             for limit in range.list(&["spec", "limits"]) {
                 match attributes.resource.as_str() {
-                    "pods" => check_pod(limit, object, &mut errors),
-                    _ => errors.extend(check_claim(limit, object)),
+                    "pods" => check_pod(limit, object, old, &mut errors),
+                    _ => errors.extend(check_claim(limit, object, old)),
                 }
             }
             if let Some(reason) = aggregate(errors) {
@@ -163,17 +168,31 @@ fn set_defaults(pod: &mut Value, range: &Value, budget: &mut usize) -> Result<()
     Ok(())
 }
 
-fn check_pod(limit: &Value, pod: &Value, errors: &mut Vec<String>) {
+/// The requests and the limits of a container or a pod.
+type Amounts = [ResourceList; 2];
+
+/// Checks the resources whose amounts differ from those in `old`, which is the pod before a resize.
+fn check_pod(limit: &Value, pod: &Value, old: Option<&Value>, errors: &mut Vec<String>) {
     let what = limit.text(&["type"]);
     let bounds = bounds(limit);
     match what {
         "Container" => {
-            let lists = ["containers", "initContainers"];
-            for container in lists.iter().flat_map(|field| pod.list(&["spec", field])) {
-                let of = |kind| quantities(container.field(&["resources", kind]));
-                check(&bounds, what, &of("requests"), &of("limits"), errors);
-                if errors.len() >= MAX_VIOLATIONS {
-                    return;
+            let amounts = |container: &Value| {
+                ["requests", "limits"].map(|kind| quantities(container.field(&["resources", kind])))
+            };
+            for list in ["containers", "initContainers"] {
+                for (index, container) in pod.list(&["spec", list]).iter().enumerate() {
+                    let before = old.and_then(|old| old.list(&["spec", list]).get(index));
+                    check(
+                        &bounds,
+                        what,
+                        &amounts(container),
+                        before.map(amounts).as_ref(),
+                        errors,
+                    );
+                    if errors.len() >= MAX_VIOLATIONS {
+                        return;
+                    }
                 }
             }
         }
@@ -182,12 +201,14 @@ fn check_pod(limit: &Value, pod: &Value, errors: &mut Vec<String>) {
                 exclude_overhead: true,
                 ..Options::default()
             };
-            let of = |field| pod_total(pod, field, options);
+            let amounts = |pod: &Value| {
+                [Field::Requests, Field::Limits].map(|field| pod_total(pod, field, options))
+            };
             check(
                 &bounds,
                 what,
-                &of(Field::Requests),
-                &of(Field::Limits),
+                &amounts(pod),
+                old.map(amounts).as_ref(),
                 errors,
             );
         }
@@ -195,15 +216,20 @@ fn check_pod(limit: &Value, pod: &Value, errors: &mut Vec<String>) {
     }
 }
 
-fn check_claim(limit: &Value, claim: &Value) -> Vec<String> {
+fn check_claim(limit: &Value, claim: &Value, old: Option<&Value>) -> Vec<String> {
     const TYPE: &str = "PersistentVolumeClaim";
     if limit.text(&["type"]) != TYPE {
         return Vec::new();
     }
-    let requests = quantities(claim.field(&["spec", "resources", "requests"]));
-    let none = ResourceList::new();
-    let min = quantities(limit.get("min")).into_iter();
-    let max = quantities(limit.get("max")).into_iter();
+    let of = |claim: &Value| quantities(claim.field(&["spec", "resources", "requests"]));
+    let (requests, before, none) = (of(claim), old.map(of), ResourceList::new());
+    let is_changed = |(name, _): &(String, Quantity)| {
+        before
+            .as_ref()
+            .is_none_or(|before| before.get(name) != requests.get(name))
+    };
+    let [min, max] =
+        ["min", "max"].map(|bound| quantities(limit.get(bound)).into_iter().filter(is_changed));
     min.filter_map(|(resource, enforced)| minimum(TYPE, &resource, enforced, &requests, &none))
         .chain(
             max.filter_map(|(resource, enforced)| match requests.get(&resource) {
@@ -234,14 +260,20 @@ fn bounds(limit: &Value) -> [(ResourceList, Check); 3] {
 fn check(
     bounds: &[(ResourceList, Check)],
     what: &str,
-    requests: &ResourceList,
-    limits: &ResourceList,
+    [requests, limits]: &Amounts,
+    before: Option<&Amounts>,
     errors: &mut Vec<String>,
 ) {
+    let is_changed = |name: &str| {
+        before.is_none_or(|[old_requests, old_limits]| {
+            old_requests.get(name) != requests.get(name) || old_limits.get(name) != limits.get(name)
+        })
+    };
     let enforced = bounds.iter().flat_map(|(list, check)| {
         list.iter()
             .map(move |(name, amount)| (name, *amount, check))
     });
+    let enforced = enforced.filter(|(name, ..)| is_changed(name));
     let violations =
         enforced.filter_map(|(name, amount, check)| check(what, name, amount, requests, limits));
     errors.extend(violations.take(MAX_VIOLATIONS.saturating_sub(errors.len())));
@@ -301,7 +333,13 @@ fn ratio(
         return Some(format!("{usage}, but no limit is specified or limit is 0"));
     };
     let milli = request.value() <= MAX_MILLI_VALUE && limit.value() <= MAX_MILLI_VALUE;
-    let units = |q: Quantity| if milli { q.milli_value() } else { q.value() } as f64;
+    let units = |q: Quantity| {
+        if milli {
+            q.milli_value() as f64
+        } else {
+            q.approximate()
+        }
+    };
     let provided = units(limit) / units(request);
     let allowed = enforced.milli_value() as f64 / 1000.0;
     (provided > allowed).then(|| format!("{usage}, but provided ratio is {provided:.6}"))
@@ -327,7 +365,7 @@ mod tests {
         let containers = list(1000, |n| json!({"name": format!("c{n}")}));
         let mut pod = json!({"metadata": {}, "spec": {"containers": containers}});
         let mut violations = Vec::new();
-        check_pod(&limit, &pod, &mut violations);
+        check_pod(&limit, &pod, None, &mut violations);
         assert_eq!(violations.len(), MAX_VIOLATIONS);
         let mut budget = MAX_ADDED_BYTES;
         let refused =
@@ -357,5 +395,27 @@ mod tests {
             pod["spec"]["containers"][99]["resources"]["requests"],
             amounts
         );
+    }
+
+    #[test]
+    fn an_update_is_checked_only_for_the_amounts_that_it_changes() {
+        let limit = json!({"type": "Container", "max": {"cpu": "1", "memory": "1Gi"}});
+        let pod = |memory: &str| json!({"spec": {"containers": [{"resources": {"limits": {"cpu": "2", "memory": memory}}}]}});
+        for (memory, old, expected) in [
+            ("1Gi", None, 1),
+            ("1Gi", Some(pod("1Mi")), 0),
+            ("2Gi", Some(pod("1Mi")), 1),
+        ] {
+            let mut violations = Vec::new();
+            check_pod(&limit, &pod(memory), old.as_ref(), &mut violations);
+            assert_eq!(violations.len(), expected, "{violations:?}");
+        }
+        let limit = json!({"type": "PersistentVolumeClaim", "max": {"storage": "1Gi"}});
+        let claim =
+            |storage: &str| json!({"spec": {"resources": {"requests": {"storage": storage}}}});
+        for (storage, expected) in [("2Gi", 0), ("3Gi", 1)] {
+            let violations = check_claim(&limit, &claim(storage), Some(&claim("2Gi")));
+            assert_eq!(violations.len(), expected, "{violations:?}");
+        }
     }
 }

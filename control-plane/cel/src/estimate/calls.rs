@@ -38,7 +38,7 @@ impl Call<'_, '_, '_> {
     pub(super) fn estimate(&self) -> Estimate {
         let read = |index: usize| self.size(index).scaled(READ);
         match self.function.cost_rule {
-            CostRule::Fixed(cost) => (Range::fixed(cost), None),
+            CostRule::Fixed(cost) => (Range::fixed(cost), self.part_of_url()),
             CostRule::Add => self.add(),
             CostRule::Compare => (self.compare(), None),
             CostRule::In if matches!(self.overload.arguments[1], Type::List(_)) => {
@@ -83,6 +83,17 @@ impl Call<'_, '_, '_> {
                 None,
             ),
         }
+    }
+
+    /// Returns the size of the result if it is a part of a URL, which is no longer than the URL.
+    fn part_of_url(&self) -> Option<Range> {
+        let is_part = self.overload.is_member
+            && matches!(self.first_type(), Type::Library(LibraryType::Url))
+            && features::current().version() >= features::KubernetesVersion::V1_37;
+        is_part.then(|| Range {
+            min: 0,
+            max: self.size(0).max,
+        })
     }
 
     /// Estimates a conversion. Between strings and bytes the result's size is known, because a character has one to four bytes.

@@ -2,13 +2,16 @@
 
 use std::collections::HashSet;
 
+use api_machinery::versions::since;
 use api_machinery::{FieldError, FieldPath, ObjectExt, as_internal};
+use features::KubernetesVersion;
 use serde_json::Value;
 
 use super::context::{PodContext, each_container};
 use super::{profiles, windows};
 use crate::checks::{Errors, one_of_if_set};
 
+const SYS_ADMIN: &str = "CAP_SYS_ADMIN";
 /// The maximum length of a sysctl's name.
 const SYSCTL_BYTES: usize = 253;
 /// The sysctls that are specific to an IPC namespace.
@@ -137,6 +140,20 @@ fn namespace(name: &str) -> Option<&'static str> {
     is_of_ipc.then_some("hostIPC")
 }
 
+/// Returns whether an update may keep `CAP_SYS_ADMIN` without privilege escalation, because the stored pod or template has that.
+fn keeps_sys_admin(pod_context: &PodContext<'_>) -> bool {
+    let mut found = false;
+    if let Some(old) = pod_context.old.filter(|_| since(KubernetesVersion::V1_37)) {
+        each_container(old, &FieldPath::root("spec"), |container, _| {
+            let context = &container["securityContext"];
+            let mut added = context.list(&["capabilities", "add"]).iter();
+            found |=
+                context["allowPrivilegeEscalation"] == false && added.any(|one| one == SYS_ADMIN);
+        });
+    }
+    found
+}
+
 pub(super) fn of_container(
     pod_context: &PodContext<'_>,
     context: &Value,
@@ -170,7 +187,7 @@ pub(super) fn of_container(
             reject("cannot set `allowPrivilegeEscalation` to false and `privileged` to true");
         }
         let added = context.list(&["capabilities", "add"]).iter();
-        for _ in added.filter(|added| added.as_str() == Some("CAP_SYS_ADMIN")) {
+        for _ in added.filter(|added| *added == SYS_ADMIN && !keeps_sys_admin(pod_context)) {
             reject(
                 "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN",
             );

@@ -271,11 +271,11 @@ impl<'a> Candidates<'a> {
         {
             return Ok(Suits::No);
         }
-        let Some(capacities) = draws(offer.device, wanted.capacity, usage) else {
+        let Some(capacities) = draws(&offer.pool.id.0, offer.device, wanted.capacity, usage) else {
             // A request for all devices must not leave out one that is large enough, but used up by others.
             let is_used_up = wanted.count.is_none()
                 && since(KubernetesVersion::V1_37)
-                && draws(offer.device, wanted.capacity, None).is_some();
+                && draws(&offer.pool.id.0, offer.device, wanted.capacity, None).is_some();
             return Ok(if is_used_up {
                 Suits::Unavailable
             } else {

@@ -20,22 +20,23 @@ pub struct Draw<K> {
 
 /// Returns the amount that the request consumes of each of the device's capacities, or `None` if the device cannot provide it.
 pub fn draws<'a>(
+    driver: &str,
     device: &'a Device,
     wanted: Option<&CapacityRequirements>,
     usage: Option<&DeviceUsage>,
 ) -> Option<Vec<Draw<&'a str>>> {
     let wanted = wanted.and_then(|wanted| wanted.requests.as_ref());
     let has = |name: &String| {
-        device
-            .capacity
-            .as_ref()
-            .is_some_and(|all| all.contains_key(name))
+        let mut all = device.capacity.iter().flatten();
+        all.any(|(own, _)| is_same_name(driver, own, name))
     };
     if !wanted.into_iter().flatten().all(|(name, _)| has(name)) {
         return None;
     }
     let draws = device.capacity.iter().flatten().map(|(name, capacity)| {
-        let asked = wanted.and_then(|wanted| wanted.get(name)).map(amount);
+        let asked = wanted.into_iter().flatten();
+        let asked = asked.filter(|(asked, _)| is_same_name(driver, name, asked));
+        let asked = asked.map(|(_, asked)| amount(asked)).max();
         let used = usage.and_then(|usage| usage.consumed.get(name)).copied();
         let draw = Draw {
             of: name.as_str(),
@@ -45,6 +46,14 @@ pub fn draws<'a>(
         (draw.amount <= draw.available).then_some(draw)
     });
     draws.collect()
+}
+
+/// Returns whether two names mean the same capacity. A name without a domain has the driver's name as its domain.
+fn is_same_name(driver: &str, one: &str, other: &str) -> bool {
+    let is_short_for = |short: &str, full: &str| full.split_once('/') == Some((driver, short));
+    one == other
+        || (is_short_for(one, other) || is_short_for(other, one))
+            && crate::framework::since(features::KubernetesVersion::V1_37)
 }
 
 /// Rounds the requested amount up to a value that the capacity's policy allows. Returns `None` if it allows no value that large.
@@ -111,5 +120,21 @@ mod tests {
         let values = json!({"default": "1Gi", "validValues": ["1Gi", "4Gi"]});
         check(&values, Some("2Gi"), Some("4Gi"));
         check(&values, Some("5Gi"), None);
+    }
+
+    #[test]
+    fn a_capacity_can_be_requested_by_its_full_name() {
+        features::set(features::Features::of(features::KubernetesVersion::V1_37));
+        let device = json!({"name": "d", "capacity": {"memory": {"value": "8Gi"}}});
+        let device: Device = serde_json::from_value(device).unwrap();
+        for (name, expected) in [
+            ("memory", Some(2)),
+            ("gpu.example/memory", Some(2)),
+            ("other.example/memory", None),
+        ] {
+            let wanted = serde_json::from_value(json!({"requests": {name: "2"}})).unwrap();
+            let found = draws("gpu.example", &device, Some(&wanted), None);
+            assert_eq!(found.map(|all| all[0].amount.value()), expected, "{name}");
+        }
     }
 }
