@@ -9,11 +9,13 @@ mod key;
 mod renewal;
 mod request;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use component_metrics::{Collector, Component, Kind, Page};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use node_core::events::Recorder;
 use node_core::spec;
@@ -35,6 +37,7 @@ const FIRST_CERTIFICATE_WAIT: Duration = Duration::from_secs(5);
 
 /// The task of one source. Dropping this ends the task.
 struct Source {
+    signer: String,
     state: watch::Receiver<State>,
     /// Makes the task compare the certificate with the clock, which may have jumped.
     check_clock: Arc<Notify>,
@@ -50,7 +53,33 @@ pub(crate) struct PodCertificates {
     recorder: Recorder,
     /// The objects that the node keeps for a start without masters, unless it keeps none.
     offline: Option<Store>,
-    pods: Mutex<HashMap<String, PodSources>>,
+    pods: Arc<Mutex<HashMap<String, PodSources>>>,
+    _metrics: Collector,
+}
+
+/// Writes the number of sources by signer and state.
+fn write_metrics(pods: &HashMap<String, PodSources>, page: &mut Page) {
+    const NAME: &str = "kubelet_podcertificate_states";
+    let (now, mut counts) = (Timestamp::now(), BTreeMap::<_, f64>::new());
+    for source in pods.values().flat_map(HashMap::values) {
+        let state = source.state.borrow().label(now);
+        *counts.entry((source.signer.as_str(), state)).or_default() += 1.0;
+    }
+    if !counts.is_empty() {
+        page.family(
+            NAME,
+            Kind::Gauge,
+            "The podCertificate sources of this node's pods",
+        );
+    }
+    for ((signer, state), count) in counts {
+        page.series(
+            NAME,
+            &[("signer_name", signer), ("state", state)],
+            count,
+            None,
+        );
+    }
 }
 
 impl PodCertificates {
@@ -60,11 +89,14 @@ impl PodCertificates {
         recorder: Recorder,
         node: watch::Receiver<Arc<Node>>,
     ) -> Self {
+        let pods = Arc::new(Mutex::new(HashMap::new()));
+        let counted = pods.clone();
         Self {
             requests: Arc::new(Requests::new(client, node)),
             recorder,
             offline,
-            pods: Mutex::default(),
+            pods,
+            _metrics: Component::Kubelet.collect(move |page| write_metrics(&counted.lock(), page)),
         }
     }
 
@@ -98,6 +130,7 @@ impl PodCertificates {
                             check_clock: check_clock.clone(),
                         };
                         Source {
+                            signer: source.signer_name.clone(),
                             state,
                             check_clock,
                             _task: AbortOnDropHandle::new(tokio::spawn(renewal.run())),

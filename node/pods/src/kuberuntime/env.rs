@@ -112,6 +112,15 @@ pub(crate) fn environment(
     Ok(own.into_iter().collect())
 }
 
+/// Replaces each byte that is not valid UTF-8 with U+FFFD. The kubelet passes such bytes on, and the runtime replaces them in this way when
+/// it writes the container's configuration as JSON.
+fn text_of(bytes: &[u8]) -> String {
+    let parts = bytes.utf8_chunks();
+    parts
+        .map(|part| part.valid().to_owned() + &"\u{fffd}".repeat(part.invalid().len()))
+        .collect()
+}
+
 fn lookup(variables: &Variables, name: &str) -> Option<String> {
     variables.get(name).cloned()
 }
@@ -135,7 +144,7 @@ fn env_from(
             .data
             .iter()
             .flatten()
-            .map(|(k, v)| (k.clone(), String::from_utf8_lossy(&v.0).into_owned()))
+            .map(|(k, v)| (k.clone(), text_of(&v.0)))
             .collect()),
         None if reference.optional == Some(true) => Ok(Vec::new()),
         None => Err(EnvError::SecretNotFound(reference.name.clone())),
@@ -192,7 +201,7 @@ fn from_source(
             };
         };
         return match secret.data.as_ref().and_then(|d| d.get(&r.key)) {
-            Some(value) => Ok(Some(String::from_utf8_lossy(&value.0).into_owned())),
+            Some(value) => Ok(Some(text_of(&value.0))),
             None if optional => Ok(None),
             None => Err(key_not_found("Secret", &r.name, &r.key)),
         };
@@ -362,5 +371,10 @@ mod tests {
             &BTreeMap::new(),
         );
         assert!(matches!(built, Err(EnvError::TooLarge)));
+    }
+
+    #[test]
+    fn each_invalid_byte_of_a_value_is_replaced() {
+        assert_eq!(text_of(b"a\xe2\x82b\xc3\xa4"), "a\u{fffd}\u{fffd}b\u{e4}");
     }
 }

@@ -108,11 +108,12 @@ pub(crate) fn seccomp(
     use cri::security_profile::ProfileType;
     let (kind, localhost_ref) =
         match profile.map(|p| (p.type_.as_str(), p.localhost_profile.as_deref())) {
-            Some(("RuntimeDefault", _)) => (ProfileType::RuntimeDefault, String::new()),
+            None | Some(("Unconfined", _)) => (ProfileType::Unconfined, String::new()),
             Some(("Localhost", Some(path))) => {
                 (ProfileType::Localhost, format!("{profile_root}/{path}"))
             }
-            _ => (ProfileType::Unconfined, String::new()),
+            // A type that this agent does not know must not leave the container unconfined.
+            Some(_) => (ProfileType::RuntimeDefault, String::new()),
         };
     cri::SecurityProfile {
         profile_type: kind.into(),

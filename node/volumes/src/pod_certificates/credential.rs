@@ -73,6 +73,16 @@ impl Credential {
         wanted.filter(|(path, _)| !path.is_empty()).collect()
     }
 
+    pub(super) fn freshness(&self, now: Timestamp) -> &'static str {
+        if now > self.not_after {
+            "expired"
+        } else if now > after(self.refresh_at, OVERDUE) {
+            "overdue_for_refresh"
+        } else {
+            "fresh"
+        }
+    }
+
     /// Returns the warnings about a certificate that is not renewed, in order, each with its time, reason and message.
     pub(super) fn warnings(&self) -> [(Timestamp, &'static str, &'static str); 2] {
         let mut warnings = [
@@ -143,6 +153,16 @@ mod tests {
         assert_eq!(
             credential.warnings().map(|(at, ..)| at.as_second()),
             [refresh + 600, 7200]
+        );
+    }
+
+    #[test]
+    fn a_certificate_that_is_not_renewed_becomes_overdue_and_then_expires() {
+        let credential = answer("Issued").unwrap().unwrap();
+        let at = |minutes: i64| credential.freshness(Timestamp::from_second(minutes * 60).unwrap());
+        assert_eq!(
+            [65, 90, 121].map(at),
+            ["fresh", "overdue_for_refresh", "expired"]
         );
     }
 }

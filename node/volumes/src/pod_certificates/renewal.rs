@@ -30,6 +30,22 @@ pub(super) enum State {
     Refused(Arc<CertificateError>),
 }
 
+impl State {
+    /// Returns the kubelet's name for this state in its metric.
+    pub(super) fn label(&self, now: Timestamp) -> &'static str {
+        match self {
+            Self::Waiting(_) => "not_yet_issued",
+            Self::Issued(credential) => credential.freshness(now),
+            Self::Refused(error) => match **error {
+                CertificateError::Refused {
+                    is_denied: true, ..
+                } => "denied",
+                _ => "failed",
+            },
+        }
+    }
+}
+
 pub(super) struct Renewal {
     pub(super) requests: Arc<Requests>,
     pub(super) recorder: Recorder,

@@ -71,7 +71,7 @@ fn read(volume: &Path, path: &str) -> io::Result<String> {
     if bytes.len() as u64 > MAX_BYTES {
         Err(io::Error::other("larger than 1 MiB"))
     } else {
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
+        Ok(super::text_of(&bytes))
     }
 }
 

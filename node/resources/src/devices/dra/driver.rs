@@ -12,10 +12,13 @@ use node_runtime::plugin_manager::socket::{call, connect};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
-use tonic::{Code, Response, Status};
-use xebec_proto::dra::health::dra_resource_health_client::DraResourceHealthClient;
-use xebec_proto::dra::health::{DeviceHealth, HealthStatus, NodeWatchResourcesRequest};
+use tonic::{Code, Request, Response, Status};
+use tonic_prost::ProstCodec;
+use xebec_proto::dra::health::{
+    DeviceHealth, HealthStatus, NodeWatchResourcesRequest, NodeWatchResourcesResponse,
+};
 use xebec_proto::dra::{v1, v1beta1};
 
 use super::ClaimError;
@@ -48,6 +51,7 @@ pub(super) struct Driver {
     pub(super) name: String,
     socket: PathBuf,
     version: Version,
+    health_method: &'static str,
     /// Whether the driver can be reached. Its sockets do not show that, since a killed driver leaves them behind.
     connected: AtomicBool,
     reports: Mutex<Reports>,
@@ -59,12 +63,14 @@ impl Driver {
         name: String,
         socket: PathBuf,
         version: Version,
+        services: &[String],
         changes: watch::Sender<()>,
     ) -> Driver {
         Driver {
             name,
             socket,
             version,
+            health_method: health_method(services),
             connected: AtomicBool::new(true),
             reports: Mutex::default(),
             changes,
@@ -182,8 +188,14 @@ impl Driver {
     }
 
     async fn watch_health(&self, channel: Channel) -> Result<(), Status> {
-        let mut client = DraResourceHealthClient::new(channel);
-        let stream = client.node_watch_resources(NodeWatchResourcesRequest {});
+        let mut client = tonic::client::Grpc::new(channel);
+        let ready = client.ready().await;
+        ready.map_err(|error| Status::unavailable(error.to_string()))?;
+        let stream = client.server_streaming(
+            Request::new(NodeWatchResourcesRequest {}),
+            PathAndQuery::from_static(self.health_method),
+            ProstCodec::<NodeWatchResourcesRequest, NodeWatchResourcesResponse>::default(),
+        );
         let mut stream = stream.await?.into_inner();
         loop {
             let expiry = self.reports.lock().values().map(|(_, at)| *at).min();
@@ -214,6 +226,15 @@ impl Driver {
         if !same_health || !before.keys().eq(reports.keys()) {
             self.changes.send_replace(());
         }
+    }
+}
+
+/// Returns the method that streams the health of devices, for a driver that has registered `services`. Both versions have the same messages.
+fn health_method(services: &[String]) -> &'static str {
+    if services.iter().any(|name| name == "v1.DRAResourceHealth") {
+        "/v1.DRAResourceHealth/NodeWatchResources"
+    } else {
+        "/v1alpha1.DRAResourceHealth/NodeWatchResources"
     }
 }
 
@@ -260,4 +281,16 @@ fn report(device: DeviceHealth) -> ((String, String), (Health, Instant)) {
     let health = (health, message.filter(|message| !message.is_empty()));
     let key = (id.pool_name, id.device_name);
     (key, (health, Instant::now() + timeout))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn health_is_watched_in_v1_if_the_driver_offers_it() {
+        let services = ["v1.DRAPlugin", "v1.DRAResourceHealth"].map(String::from);
+        assert!(health_method(&services).starts_with("/v1."));
+        assert!(health_method(&services[..1]).starts_with("/v1alpha1."));
+    }
 }

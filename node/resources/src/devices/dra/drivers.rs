@@ -106,7 +106,13 @@ impl Handler for Registry {
         tracing::info!(driver = plugin.name, "registered DRA driver");
         let (socket, _) = self.directory.resolve(&plugin.endpoint);
         let (drivers, changes) = (self.drivers.clone(), self.drivers.changes.clone());
-        let driver = Arc::new(Driver::new(plugin.name, socket, version, changes));
+        let driver = Arc::new(Driver::new(
+            plugin.name,
+            socket,
+            version,
+            &plugin.versions,
+            changes,
+        ));
         drivers.instances.lock().push(driver.clone());
         drivers.changes.send_replace(());
         Ok(Box::new(Instance { drivers, driver }))
