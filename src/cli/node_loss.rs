@@ -31,6 +31,10 @@ pub struct NodeLossArgs {
     /// A zone with more nodes than this is large. A smaller zone evicts no pods while it is partly down.
     #[arg(long, value_name = "NODES", default_value_t = 50)]
     pub large_cluster_size_threshold: usize,
+    /// Keep a volume attached to a lost node that has not unmounted it, until the node gets the taint out-of-service. By default it is
+    /// detached six minutes after its last pod was deleted.
+    #[arg(long)]
+    pub disable_force_detach_on_timeout: bool,
     /// Default tolerationSeconds for the not-ready taint: how long a pod stays on a node that is not ready.
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     pub default_not_ready_toleration_seconds: u32,
@@ -48,6 +52,7 @@ impl NodeLossArgs {
             secondary_eviction_rate: self.secondary_node_eviction_rate,
             unhealthy_zone_threshold: self.unhealthy_zone_threshold,
             large_cluster_size_threshold: self.large_cluster_size_threshold,
+            force_detach_on_timeout: !self.disable_force_detach_on_timeout,
         }
     }
 

@@ -135,6 +135,8 @@ pub struct NodeLifecycleOptions {
     pub unhealthy_zone_threshold: f64,
     /// The number of nodes above which a zone is large. A smaller zone evicts nothing while it is partly down.
     pub large_cluster_size_threshold: usize,
+    /// Whether a volume that a lost node has not unmounted is detached after a timeout.
+    pub force_detach_on_timeout: bool,
 }
 
 impl Default for NodeLifecycleOptions {
@@ -146,11 +148,12 @@ impl Default for NodeLifecycleOptions {
             secondary_eviction_rate: 0.01,
             unhealthy_zone_threshold: 0.55,
             large_cluster_size_threshold: 50,
+            force_detach_on_timeout: true,
         }
     }
 }
 
-/// Settings of all controllers. The defaults are those of kube-controller-manager 1.36.
+/// Settings of all controllers. The defaults are those of kube-controller-manager.
 #[derive(Clone)]
 pub struct Options {
     /// The controllers that are enabled.

@@ -112,6 +112,7 @@ impl AttachDetach {
         NodeState {
             now: self.context.now(),
             exists: known.is_some(),
+            force_detach_on_timeout: self.context.options.node_lifecycle.force_detach_on_timeout,
             node: known.or_else(|| self.gone.lock().get(node).cloned()),
             needed: self.objects.needed_on(node),
             unresolved: self.objects.unresolved_on(node),

@@ -43,6 +43,8 @@ pub(super) struct NodeState {
     pub(super) node: Option<Arc<Node>>,
     /// Whether the Node still exists.
     pub(super) exists: bool,
+    /// Whether [`MAX_WAIT_FOR_UNMOUNT`] applies.
+    pub(super) force_detach_on_timeout: bool,
     /// The volumes that the node's pods need, by the names of their attachments.
     pub(super) needed: BTreeMap<String, DesiredVolume>,
     /// The UIDs of the node's pods that name a claim which does not lead to a CSI volume.
@@ -228,7 +230,8 @@ impl Plan {
                 memory.idle.insert(name.into(), since);
             }
             let end = since + MAX_WAIT_FOR_UNMOUNT;
-            let by_force = is_off || (is_idle && !is_ready && view.now >= end);
+            let times_out = is_idle && !is_ready && view.force_detach_on_timeout;
+            let by_force = is_off || (times_out && view.now >= end);
             // Nobody knows what a node has mounted that was never heard of.
             let is_mounted = mounted.as_ref().is_none_or(|all| all.contains_key(name));
             if !is_mounted || by_force {
@@ -238,7 +241,7 @@ impl Plan {
                 });
                 continue;
             }
-            if is_idle && !is_ready {
+            if times_out {
                 self.requeue_at(end);
             }
             let unique = mounted.as_ref().and_then(|all| all.get(name));

@@ -54,6 +54,7 @@ fn view(node: Value, needed: bool, attachment: Option<Value>) -> NodeState {
     NodeState {
         now: NOW.parse().expect("a time"),
         exists: node.is_some(),
+        force_detach_on_timeout: true,
         node,
         needed: needed.into_iter().collect(),
         unresolved: HashSet::new(),
@@ -254,4 +255,14 @@ fn no_volume_is_attached_to_a_node_that_does_not_ask_the_controller() {
     let mut unmanaged = node("True", false, false);
     unmanaged["metadata"]["annotations"] = json!({});
     check(view(unmanaged, true, None), "");
+}
+
+#[test]
+fn without_the_timeout_a_lost_node_keeps_its_mounted_volume() {
+    let mut memory = ReconcilerState::default();
+    let mut view = view(node("Unknown", true, true), false, Some(attached()));
+    view.force_detach_on_timeout = false;
+    plan(&view, &mut memory);
+    view.now += SignedDuration::from_mins(60);
+    assert_eq!(recorded(&view, &mut memory), "report");
 }
