@@ -147,6 +147,7 @@ const API_SERVER: &[Row] = &[
 const CONTROLLER_MANAGER: &[Row] = &[
     ("allocate-node-cidrs controllers node-monitor-grace-period terminated-pod-gc-threshold horizontal-pod-autoscaler-* node-cidr-mask-size-*", Same),
     ("node-startup-grace-period node-eviction-rate secondary-node-eviction-rate unhealthy-zone-threshold large-cluster-size-threshold", Same),
+    ("disable-force-detach-on-timeout", Same),
     ("cluster-signing-duration tls-min-version=VersionTLS13", Same),
     ("node-cidr-mask-size", Renamed("node-cidr-mask-size-ipv4")),
     ("secure-port", Renamed("controller-manager-port")),
