@@ -39,6 +39,7 @@ pub use node_core::sysctls::UnsafeSysctls;
 pub use node_core::thresholds::{MinimumReclaim, Signal, Thresholds};
 pub use node_runtime::containerd::{RegistryFindings, check_registries, client_environment};
 pub use node_runtime::images::has_imported_archives;
+pub use node_runtime::images::node_credentials::check_credential_providers;
 pub use node_server::healthz::serve_healthz;
 
 pub use agent::run;

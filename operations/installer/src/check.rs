@@ -52,12 +52,13 @@ pub struct Options {
 
 type Check = fn(&Options) -> Vec<PreflightFailure>;
 
-const CHECKS: [(&str, Check); 9] = [
+const CHECKS: [(&str, Check); 10] = [
     ("programs", programs),
     ("kernel", kernel),
     ("name", node_name),
     ("kubelet", kubelet),
     ("registries", registries),
+    ("credentials", credentials),
     ("address", address),
     ("ports", ports::check),
     ("firewall", firewall::check),
@@ -167,6 +168,13 @@ fn registries(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
         .into_iter()
         .map(|what| PreflightFailure::warning(what, "correct or remove that key"));
     errors.chain(warnings).collect()
+}
+
+/// A node runs without its credential providers, so their errors are only warnings.
+fn credentials(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
+    let runtime = role.node.as_ref().map(|node| &node.kubelet.runtime);
+    let error = runtime.and_then(node::check_credential_providers);
+    Vec::from_iter(error.map(|what| PreflightFailure::warning(what, "correct the file")))
 }
 
 fn address(options: &Options) -> Vec<PreflightFailure> {

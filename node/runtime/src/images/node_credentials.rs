@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use file_util::text_file;
-use node_core::config::AgentConfig;
+use node_core::config::{AgentConfig, RuntimeConfig};
 use serde_json::Value;
 
 pub use super::credential_provider::{ApiError, ServiceAccounts};
@@ -18,6 +18,20 @@ const DEFAULT_BIN_DIR: &str = "/etc/xebec/credential-providers";
 /// The path at which a kubelet has the node's `config.json`.
 const KUBELETS_FILE: &str = "/var/lib/kubelet/config.json";
 
+/// Loads the providers, or returns `None` if the node has no configuration of them.
+fn load_providers(options: &RuntimeConfig) -> Option<Result<Vec<Provider>, String>> {
+    let default = Some(Path::new(DEFAULT_CONFIG)).filter(|path| path.exists());
+    let path = options.image_credential_provider_config.as_deref();
+    let bin_dir = options.image_credential_provider_bin_dir.as_deref();
+    let bin_dir = bin_dir.unwrap_or(Path::new(DEFAULT_BIN_DIR));
+    Some(credential_provider::load(path.or(default)?, bin_dir).map_err(|error| error.to_string()))
+}
+
+/// Returns why the agent could not use its credential providers, for `xebec check`.
+pub fn check_credential_providers(options: &RuntimeConfig) -> Option<String> {
+    load_providers(options)?.err()
+}
+
 pub struct NodeCredentials {
     /// The possible paths of the node's `config.json`. The first that exists is used.
     files: [PathBuf; 2],
@@ -28,13 +42,7 @@ impl NodeCredentials {
     /// Loads the node's credential sources. Pods run even if the providers' configuration is invalid; the check `credential-providers` then
     /// says why.
     pub fn new(config: &AgentConfig) -> NodeCredentials {
-        let options = &config.runtime;
-        let default = Some(Path::new(DEFAULT_CONFIG)).filter(|path| path.exists());
-        let path = options.image_credential_provider_config.as_deref();
-        let bin_dir = options.image_credential_provider_bin_dir.as_deref();
-        let providers = path.or(default).and_then(|path| {
-            let bin_dir = bin_dir.unwrap_or(Path::new(DEFAULT_BIN_DIR));
-            let providers = credential_provider::load(path, bin_dir);
+        let providers = load_providers(&config.runtime).and_then(|providers| {
             let fix = "correct it, and restart the agent";
             let check = config.health.check("credential-providers", fix);
             check.record(&providers);

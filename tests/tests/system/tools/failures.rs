@@ -11,7 +11,7 @@ const NEW_TOKEN: &str = "xebec token create";
 /// The failures, each as the command, the cause that it must name, and its advice. Words in capitals are placeholders for values that the
 /// test knows only at run time.
 #[rustfmt::skip]
-const FAILURES: [(&str, &str, &str); 14] = [
+const FAILURES: [(&str, &str, &str); 15] = [
     ("check agent --server NOBODY --token TOKEN", "Connection refused", "correct the URL"),
     ("check agent --server http://127.0.0.1:6443 --token TOKEN", "not of the form https://HOST:6443", "correct the URL"),
     ("check agent --server MASTER --token FOREIGN", "token:", "name a master of the token's cluster"),
@@ -19,6 +19,7 @@ const FAILURES: [(&str, &str, &str); 14] = [
     ("check server --join MASTER --token TOKEN", "the token is for another role", "xebec token create --role server"),
     ("check server --node-name rpi_1", "not a valid name for a Node", "--node-name"),
     ("check server --private-registry twice.yaml", "line 2, column 1: this key is set twice", "correct the file"),
+    ("check server --node-name rpi_1 --image-credential-provider-config twice.yaml", "credentials:", "correct the file"),
     ("check server --datastore-endpoint x", "the datastore is embedded", "xebec import"),
     ("status", "no cluster", "--kubeconfig"),
     ("token list --kubeconfig tenant", "secrets is forbidden", "cannot list resource"),
