@@ -21,7 +21,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::sync::Mutex;
 
-pub(super) use config::load;
+pub(super) use config::{ConfigError, load};
 pub(super) use token::Requester;
 use token::{Account, Subject};
 pub use token::{ApiError, ServiceAccounts};

@@ -9,7 +9,7 @@ use node_core::config::{AgentConfig, RuntimeConfig};
 use serde_json::Value;
 
 pub use super::credential_provider::{ApiError, ServiceAccounts};
-use super::credential_provider::{Provider, Requester};
+use super::credential_provider::{ConfigError, Provider, Requester};
 use super::keyring::Credential;
 use super::{credential_provider, keyring};
 
@@ -19,17 +19,17 @@ const DEFAULT_BIN_DIR: &str = "/etc/xebec/credential-providers";
 const KUBELETS_FILE: &str = "/var/lib/kubelet/config.json";
 
 /// Loads the providers, or returns `None` if the node has no configuration of them.
-fn load_providers(options: &RuntimeConfig) -> Option<Result<Vec<Provider>, String>> {
+fn load_providers(options: &RuntimeConfig) -> Option<Result<Vec<Provider>, ConfigError>> {
     let default = Some(Path::new(DEFAULT_CONFIG)).filter(|path| path.exists());
     let path = options.image_credential_provider_config.as_deref();
     let bin_dir = options.image_credential_provider_bin_dir.as_deref();
     let bin_dir = bin_dir.unwrap_or(Path::new(DEFAULT_BIN_DIR));
-    Some(credential_provider::load(path.or(default)?, bin_dir).map_err(|error| error.to_string()))
+    Some(credential_provider::load(path.or(default)?, bin_dir))
 }
 
 /// Returns why the agent could not use its credential providers, for `xebec check`.
 pub fn check_credential_providers(options: &RuntimeConfig) -> Option<String> {
-    load_providers(options)?.err()
+    Some(load_providers(options)?.err()?.to_string())
 }
 
 pub struct NodeCredentials {
