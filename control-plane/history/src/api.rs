@@ -1,4 +1,4 @@
-//! The requests and responses of the history's API. docs/history.md lists the routes.
+//! The requests and responses of the history's API. docs/development/internals.md lists the routes.
 
 use std::fmt::{self, Display, Formatter};
 use std::net::IpAddr;
