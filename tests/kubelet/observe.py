@@ -72,12 +72,12 @@ def status(pod: Pod) -> Pairs:
 
 
 def journal(pod: Pod) -> Pairs:
-    """Containers run side by side, so only sidecars have an order among each other: that of their ends."""
+    """Containers run side by side, so only the ends of sidecars have an order. No sidecar waits for an ephemeral container."""
     lines = [line.split(" ", 1) for line in pod.journal]
     for name in {name for name, _ in lines}:
         yield f"journal.{name}", ", ".join(what for who, what in lines if who == name)
     if "sidecar" in pod.containers:
-        yield "journal.order", ", ".join(who for who, what in lines if what == "TERM")
+        yield "journal.order", ", ".join(who for who, what in lines if what == "TERM" and who != "debug")
 
 
 def events(pod: Pod) -> Pairs:
