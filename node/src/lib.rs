@@ -35,7 +35,7 @@ pub use node_core::config::{
 pub use node_core::error::{AgentError, NameTaken};
 pub use node_core::removal::remove_tree;
 pub use node_core::shutdown::Shutdown;
-pub use node_core::sysctls::UnsafeSysctls;
+pub use node_core::sysctls::{UnsafeSysctls, is_safe_only_after};
 pub use node_core::thresholds::{MinimumReclaim, Signal, Thresholds};
 pub use node_runtime::containerd::{RegistryFindings, check_registries, client_environment};
 pub use node_runtime::images::has_imported_archives;

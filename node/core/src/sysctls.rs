@@ -33,6 +33,12 @@ const SAFE_SINCE_1_37: [(&str, (u32, u32)); 2] = [
     ("net.ipv4.tcp_notsent_lowat", (4, 6)),
 ];
 
+/// Returns whether the sysctl is safe only in versions of Kubernetes after `version`.
+pub fn is_safe_only_after(name: &str, version: KubernetesVersion) -> bool {
+    let name = normal_name(name);
+    version < KubernetesVersion::V1_37 && SAFE_SINCE_1_37.iter().any(|(safe, _)| *safe == name)
+}
+
 /// The kernel namespace that isolates a sysctl of one pod from other pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Namespace {

@@ -99,6 +99,7 @@ fn object_obstacle(kind: &Kind, object: &Value, from: Features, to: Features) ->
     let why = if kind.is_served(to) {
         let mut fields = unavailable(kind, object, to);
         fields.retain(|path| !unavailable(kind, object, from).contains(path));
+        find_newer_sysctls(object, version, &mut fields);
         (!fields.is_empty()).then(|| format!("{version} lacks {}", fields.join(", ")))?
     } else {
         (!is_made_by_xebec(kind, object)).then(|| format!("{version} lacks this kind"))?
@@ -107,6 +108,28 @@ fn object_obstacle(kind: &Kind, object: &Value, from: Features, to: Features) ->
         "" => format!("{} {}: {why}", kind.kind, object.name()),
         namespace => format!("{} {namespace}/{}: {why}", kind.kind, object.name()),
     })
+}
+
+/// Adds the sysctls of pods and pod templates that only later versions call safe. The API of `version` accepts them, but nodes and Pod
+/// Security would reject each new pod.
+fn find_newer_sysctls(value: &Value, version: KubernetesVersion, found: &mut Vec<String>) {
+    match value {
+        Value::Object(members) => {
+            let sysctls = value.list(&["securityContext", "sysctls"]).iter();
+            let names = sysctls.map(|sysctl| sysctl.text(&["name"]));
+            let newer = names.filter(|name| node::is_safe_only_after(name, version));
+            found.extend(newer.map(|name| format!("the safe sysctl {name}")));
+            for member in members.values() {
+                find_newer_sysctls(member, version, found);
+            }
+        }
+        Value::Array(items) => {
+            for item in items {
+                find_newer_sysctls(item, version, found);
+            }
+        }
+        _ => {}
+    }
 }
 
 /// Returns whether a controller or a node makes this object, and would make it again. A pod that asks for a certificate is itself in the way.
@@ -162,8 +185,12 @@ mod tests {
     #[test]
     fn only_objects_that_users_have_asked_for_prevent_a_lowering() {
         let volume = json!({"name": "v", "projected": {"sources": [{"clusterTrustBundle": {"name": "a", "path": "b"}}]}});
+        let with_sysctl = |name: &str| json!({"spec": {"securityContext": {"sysctls": [{"name": name, "value": "1"}]}}});
         #[rustfmt::skip]
         let cases = [
+            ("", "Pod", with_sysctl("net.ipv4.tcp_notsent_lowat"), Some("Pod a: 1.36 lacks the safe sysctl net.ipv4.tcp_notsent_lowat")),
+            ("", "Pod", with_sysctl("net.ipv4.tcp_syncookies"), None),
+            ("apps", "Deployment", json!({"spec": {"template": with_sysctl("net/ipv4/tcp_slow_start_after_idle")}}), Some("tcp_slow_start_after_idle")),
             ("certificates.k8s.io", "ClusterTrustBundle", json!({"spec": {"trustBundle": "x"}}), Some("ClusterTrustBundle a: 1.36 lacks this kind")),
             ("certificates.k8s.io", "ClusterTrustBundle", json!({"spec": {"signerName": API_SERVER_SIGNER}}), None),
             ("", "Pod", json!({"spec": {"volumes": [volume]}}), Some("clusterTrustBundle")),
