@@ -31,6 +31,8 @@ pub enum Rejection {
         "{0} cannot be switched on, because Xebec has the feature only in the versions of Kubernetes where it is on by default"
     )]
     FixedOff(String),
+    #[error("{0} cannot be switched on, because Xebec lacks some of its features; name each gate")]
+    Group(String),
     #[error("{0} cannot be switched off, because Xebec has no mode without the feature; remove it")]
     FixedOn(String),
     #[error(
@@ -48,7 +50,7 @@ impl Rejection {
             Self::Lacking(name) | Self::FixedOff(name) => {
                 RESTRICTING.iter().any(|gate| gate.name() == name)
             }
-            Self::Unknown(_) => false,
+            Self::Unknown(_) | Self::Group(_) => false,
         }
     }
 }
@@ -93,7 +95,7 @@ impl Switch {
         let name = self.name.clone();
         let gate = match (self.name.as_str(), self.on) {
             ("AllAlpha", false) => return Ok(()),
-            ("AllAlpha" | "AllBeta", true) => return Err(Rejection::FixedOff(name)),
+            ("AllAlpha" | "AllBeta", true) => return Err(Rejection::Group(name)),
             ("AllBeta", false) => return Err(Rejection::FixedOn(name)),
             _ => Gate::from_name(&name).ok_or_else(|| Rejection::Unknown(name.clone()))?,
         };
@@ -204,7 +206,7 @@ mod tests {
             ("NodeSwap=false", Some(("Kubernetes has locked", true))),
             ("AllBeta=false", Some(("AllBeta cannot", true))),
             ("EnvFiles", Some(("expected NAME=true", true))),
-            ("AllBeta=true", Some(("AllBeta cannot", false))),
+            ("AllBeta=true", Some(("name each gate", false))),
             ("EventedPLEG=true", Some(("Xebec lacks", false))),
             ("Nope=true", Some(("Nope is not", false))),
             (

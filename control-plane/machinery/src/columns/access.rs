@@ -109,8 +109,7 @@ pub(super) static POD_CERTIFICATE_REQUEST: ColumnSet = ColumnSet::new(
         Column::text(
             "UnverifiedUserAnnotations",
             "What the pod's author tells the signer.",
-        )
-        .wide(),
+        ),
     ],
     |object, _| {
         let mut states = ["Issued", "Denied", "Failed"].into_iter();

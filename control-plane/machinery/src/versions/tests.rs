@@ -117,7 +117,7 @@ fn one_feature_in_use_does_not_keep_the_fields_of_another() {
 #[test]
 fn fields_that_a_version_lacks_are_named_unless_they_are_reports_or_defaults() {
     let bundle = projecting(json!({"clusterTrustBundle": {"path": "a"}}));
-    let validations = json!([{"expression": "true", "message": "a.includes(b)"}, {"expression": "[1].includes(1)"}]);
+    let validations = json!([{"expression": "true", "message": "a.includes(b)"}, {"expression": "[1].includes (1)"}]);
     let policy = object(
         "admissionregistration.k8s.io/v1",
         "ValidatingAdmissionPolicy",

@@ -64,11 +64,12 @@ pub fn unavailable(kind: &Kind, object: &Value, features: Features) -> Vec<Strin
     search.found
 }
 
-/// Adds the paths of the CEL expressions that contain `call`.
+/// Adds the paths of the CEL expressions that contain `call`, apart from white space.
 fn calls_of(call: &str, value: &Value, path: &str, found: &mut Vec<String>) {
     match value {
         Value::String(text)
-            if text.contains(call) && CEL_FIELDS.iter().any(|end| path.ends_with(end)) =>
+            if CEL_FIELDS.iter().any(|end| path.ends_with(end))
+                && text.replace(char::is_whitespace, "").contains(call) =>
         {
             found.push(path.trim_start_matches('.').to_owned());
         }
