@@ -186,15 +186,8 @@ fn gather(
 ) -> Result<k3s::Line> {
     let role = super::k3s::role(service.role);
     let mut translation = Translation::new(&role, environment);
-    for (source, flags) in file
-        .map(|file| file.flags(&role.flags))
-        .transpose()?
-        .unwrap_or_default()
-    {
-        translation.add(
-            &Vec::from_iter(flags.into_iter().map(OsString::from)),
-            Some(&source),
-        );
+    if let Some(file) = file {
+        translation.add_configuration(file)?;
     }
     translation.add(arguments, None);
     let mut line = translation.finish()?;

@@ -6,16 +6,26 @@ pub mod table;
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
+use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Result, bail, ensure};
 use features::Switch;
 
+use crate::config_file::Configuration;
 use crate::{Flags, Takes, boolean};
 pub use table::long_name;
 use table::{ANY_COMPONENT, COMMANDS, Effect, FLAGS, NO_SUCH_SETTING, Row};
 
 /// An unknown key that is this close to a flag is probably a misspelling of it.
 const MAX_TYPO_EDITS: usize = 2;
+/// The flags that take a value for each IP family. k3s also takes the two values from two flags.
+const DUAL_STACK: [&str; 5] = [
+    "cluster-cidr",
+    "cluster-dns",
+    "node-external-ip",
+    "node-ip",
+    "service-cidr",
+];
 
 pub type Environment = BTreeMap<OsString, OsString>;
 
@@ -91,6 +101,12 @@ fn identity(argument: &str) -> Option<(&'static str, &str)> {
     }
 }
 
+/// Joins two values of a flag in [`DUAL_STACK`], if each is one address or range and their IP families differ.
+fn both_families(first: &str, second: &str) -> Option<String> {
+    let both = format!("{first},{second}");
+    (first.contains(':') != second.contains(':') && both.split(',').count() == 2).then_some(both)
+}
+
 impl<'c> Translation<'c> {
     pub fn new(role: &'c Role, environment: &Environment) -> Self {
         let mut translation = Self {
@@ -117,8 +133,23 @@ impl<'c> Translation<'c> {
         translation
     }
 
+    /// Adds the keys of a configuration file. It fails only if a file cannot be read: [`Self::finish`] reports the invalid keys.
+    pub fn add_configuration(&mut self, configuration: Configuration<'_>) -> Result<()> {
+        for key in configuration.flags_by_key(&self.role.flags)? {
+            match key {
+                Ok((source, flags)) => {
+                    let flags = Vec::from_iter(flags.into_iter().map(OsString::from));
+                    self.add(&flags, Some(&source));
+                }
+                Err(error) => self.errors.push(format!("{error:#}")),
+            }
+        }
+        Ok(())
+    }
+
     /// Adds the arguments of a file, or of the command line.
     pub fn add(&mut self, arguments: &[OsString], file: Option<&str>) {
+        let mut addresses = BTreeMap::new();
         let mut rest = arguments.iter().peekable();
         while let Some(argument) = rest.next() {
             let (word, mut value) = split(
@@ -127,7 +158,11 @@ impl<'c> Translation<'c> {
                     .filter(|text| text.starts_with('-'))
                     .unwrap_or_default(),
             );
-            let name = table::long_name(word).unwrap_or(word.trim_start_matches('-'));
+            // In a file, a key of one letter is the short flag.
+            let short = file.and(word.strip_prefix('-'));
+            let name = table::long_name(word)
+                .or_else(|| table::long_name(short?))
+                .unwrap_or(word.trim_start_matches('-'));
             let origin = Origin { word, file };
             if table::effect(FLAGS, name, "").is_none() {
                 if file.is_some() && self.role.flags.find(name).is_none() {
@@ -144,7 +179,10 @@ impl<'c> Translation<'c> {
                     .is_some_and(|next| !next.starts_with('-') || name.ends_with("-arg"))
             };
             value = value.or_else(|| rest.next_if(is_value)?.to_str());
-            self.flag(origin, name, value);
+            let both = value
+                .filter(|value| DUAL_STACK.contains(&name) && !value.is_empty())
+                .and_then(|value| both_families(addresses.insert(name, value)?, value));
+            self.flag(origin, name, both.as_deref().or(value));
         }
     }
 
@@ -163,6 +201,7 @@ impl<'c> Translation<'c> {
 
     /// Fails with everything that must change.
     pub fn finish(mut self) -> Result<Line> {
+        self.lower_node_name();
         // If there is only one, clap or the kubelet's settings report it, with more help.
         let invalid = (self.role.invalid_values)(&self.line);
         if self.errors.len() + invalid.len() > 1 {
@@ -181,8 +220,31 @@ impl<'c> Translation<'c> {
         Ok(self.line)
     }
 
+    /// k3s and the kubelet convert a node's name to lower case, as the API requires. A machine without a node keeps its name.
+    fn lower_node_name(&mut self) {
+        let arguments = &mut self.line.arguments;
+        let has_node = self.role.flags.find("kubelet-arg").is_some()
+            && !arguments.iter().any(|word| word == "--disable-agent");
+        for word in arguments {
+            if has_node && word.as_encoded_bytes().starts_with(b"--node-name=") {
+                word.make_ascii_lowercase();
+            }
+        }
+    }
+
+    /// Whether an empty value means that the setting is not set, as in k3s. Templates leave such values behind. An empty value that
+    /// replaces an earlier one is passed on, and the place of the data is never guessed.
+    fn may_be_left_empty(&self, name: &str) -> bool {
+        let flag = format!("--{name}=");
+        let mut earlier = self.line.arguments.iter();
+        !matches!(name, "config" | "data-dir")
+            && !earlier.any(|word| word.as_encoded_bytes().starts_with(flag.as_bytes()))
+    }
+
     fn flag(&mut self, origin: Origin<'_>, name: &str, value: Option<&str>) {
-        if let ("disable", Some(items)) = (name, value) {
+        if value == Some("") && self.may_be_left_empty(name) {
+            self.no_effect(origin, "its value is empty");
+        } else if let ("disable", Some(items)) = (name, value) {
             for item in items
                 .split(',')
                 .map(str::trim)
@@ -209,6 +271,11 @@ impl<'c> Translation<'c> {
             None => self.apply(ANY_COMPONENT, origin, name, value),
             Some(Effect::Same) => self.set(origin, name, value),
             Some(Effect::Renamed(flag)) => self.set(origin, flag, value),
+            Some(Effect::Address(flag, port)) => {
+                let address = value.and_then(|value| value.parse::<IpAddr>().ok());
+                let address = address.map(|address| SocketAddr::new(address, port).to_string());
+                self.set(origin, flag, address.as_deref().or(value));
+            }
             Some(Effect::Sets(flag)) => self.set(origin, split(flag).0, split(flag).1),
             Some(Effect::Component(rows)) => {
                 match split(value.unwrap_or_default().trim_start_matches('-')) {

@@ -83,18 +83,17 @@ const BORDER: &[(&str, Outcome)] = &[
     ("kubelet-arg: [topology-manager-policy=best-effort]", Warns),
     ("kubelet-arg: [enable-debugging-handlers=false]", Refused),
     ("datastore-endpoint: postgres://db.example/k3s", Refused),
+    ("datastore-endpoint: ''\nserver: ''\ntoken-file: ''\nnode-ip: []\nkubelet-arg: ['']", Warns),
+    ("data-dir: ''", Refused),
+    ("i: 192.0.2.1", Works),
+    ("write-kubeconfig-name: edge\netcd-snapshot-restrictions: [all]", Warns),
 ];
 
 fn outcome(text: &str) -> anyhow::Result<Outcome> {
     let (file, role) = (tempfile::NamedTempFile::new()?, super::role("server"));
     std::fs::write(&file, text)?;
     let mut translation = Translation::new(&role, &Environment::new());
-    for (source, flags) in Configuration::Alone(file.path()).flags(&role.flags)? {
-        translation.add(
-            &Vec::from_iter(flags.into_iter().map(Into::into)),
-            Some(&source),
-        );
-    }
+    translation.add_configuration(Configuration::Alone(file.path()))?;
     let line = translation.finish()?;
     let matches = subcommand("server")
         .no_binary_name(true)
@@ -115,5 +114,14 @@ fn frequent_settings_start_and_only_unsafe_ones_are_refused() {
             expected,
             "{text}: {found:?}"
         );
+    }
+}
+
+#[test]
+fn values_of_the_wrong_form_are_reported_with_the_other_problems() {
+    let text = "node-name: [a, b]\ntls-san: {a: b}\nrootless: true\ncluster-cidr: x";
+    let error = outcome(text).unwrap_err().to_string();
+    for key in ["node-name", "tls-san", "rootless", "cluster-cidr"] {
+        assert!(error.contains(key), "{error}");
     }
 }

@@ -41,6 +41,12 @@ fn k3s_command_lines_are_translated_to_xebec_flags() {
         ("agent -node-name=a -kubelet-arg node-ip=192.0.2.1 --kubelet-arg=--hostname_override=b", "--node-name=a --node-ip=192.0.2.1 --node-name=b", 0),
         ("server --kube-apiserver-arg=--audit_log_maxage=3", "--audit-log-maxage=3", 0),
         ("agent --kubelet-arg --v=2 --node-name --self-fence", "--kubelet-arg=--v=2 --node-name --self-fence", 0),
+        ("K3S_NODE_NAME=Pi-1 agent", "--node-name=pi-1", 0),
+        ("server --node-name Pi-1 --disable-agent", "--node-name=Pi-1 --disable-agent", 0),
+        ("server --server= --flannel-iface= --etcd-s3-folder=a --etcd-s3-folder=", "--etcd-s3-folder=a --etcd-s3-folder=", 2),
+        ("agent -i 192.0.2.1 --node-ip fd00::1", "--node-ip=192.0.2.1 --node-ip=192.0.2.1,fd00::1", 0),
+        ("agent -i 192.0.2.1 -i 192.0.2.2 -i fd00::1,192.0.2.3", "--node-ip=192.0.2.1 --node-ip=192.0.2.2 --node-ip=fd00::1,192.0.2.3", 0),
+        ("agent --kube-proxy-arg metrics-bind-address=:: --kube-proxy-arg metrics-bind-address=0.0.0.0:1", "--proxy-metrics-address=[::]:10249 --proxy-metrics-address=0.0.0.0:1", 0),
     ];
     for (given, expect, notices) in cases {
         let line = translate(given).unwrap();
@@ -117,7 +123,7 @@ fn k3s_table_names_only_existing_flags_and_calls_no_existing_flag_unsupported() 
                 .split(' ')
                 .filter(|word| !word.starts_with(['-', 'K']))
                 .collect(),
-            Effect::Renamed(flag) | Effect::Sets(flag) => vec![flag],
+            Effect::Renamed(flag) | Effect::Address(flag, _) | Effect::Sets(flag) => vec![flag],
             Effect::Needless(text) | Effect::Refused(text) => text
                 .split([' ', ','])
                 .filter_map(|word| word.strip_prefix("--"))

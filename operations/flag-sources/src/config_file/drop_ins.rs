@@ -17,9 +17,17 @@ pub enum Configuration<'a> {
     WithDropIns(&'a Path),
 }
 
+/// The files that set a key, and the flags that it stands for.
+type Key = (String, Vec<String>);
+
 impl Configuration<'_> {
-    /// Returns, for each key, the files that set it and the flags that it stands for.
-    pub fn flags(self, command: &Flags) -> Result<Vec<(String, Vec<String>)>> {
+    /// Returns the flags of each key, or the error of the first key whose value has the wrong form.
+    pub fn flags(self, command: &Flags) -> Result<Vec<Key>> {
+        self.flags_by_key(command)?.into_iter().collect()
+    }
+
+    /// Returns, for each key, its flags or why its value has the wrong form.
+    pub(crate) fn flags_by_key(self, command: &Flags) -> Result<Vec<Result<Key>>> {
         let flags = self
             .entries(command)?
             .into_iter()
@@ -28,7 +36,7 @@ impl Configuration<'_> {
                 let flags = flags.with_context(|| format!("in the configuration file {source}"))?;
                 Ok((source, flags))
             });
-        flags.collect()
+        Ok(flags.collect())
     }
 
     /// Returns the files that set each key and its merged value, keyed by the key's name.

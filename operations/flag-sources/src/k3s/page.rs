@@ -15,7 +15,7 @@ fn table(title: &str, rows: &[Row], dashes: &str) -> String {
         let effect = match effect {
             Effect::Same => "the same flag".to_owned(),
             Effect::Renamed("join") => "the same flag; on a master `--join`".to_owned(),
-            Effect::Renamed(flag) | Effect::Sets(flag) => format!("`--{flag}`"),
+            Effect::Renamed(flag) | Effect::Address(flag, _) | Effect::Sets(flag) => format!("`--{flag}`"),
             Effect::Component(_) => "translated as below".to_owned(),
             Effect::TokenFile => "the flag without `-file`, with the file's content".to_owned(),
             Effect::FeatureGates => {

@@ -1,7 +1,8 @@
 //! The meaning of each k3s setting in Xebec. The tables of docs/k3s.md are generated from it.
 
 use Effect::{
-    Component, FeatureGates, Needless, Refused, Renamed, RuntimeConfig, Same, Sets, TokenFile,
+    Address, Component, FeatureGates, Needless, Refused, Renamed, RuntimeConfig, Same, Sets,
+    TokenFile,
 };
 
 #[derive(Clone, Copy)]
@@ -10,6 +11,8 @@ pub enum Effect {
     Same,
     /// The setting's value is passed to this Xebec flag.
     Renamed(&'static str),
+    /// The setting's value is passed to this Xebec flag, with this port if it is an IP address without one.
+    Address(&'static str, u16),
     /// The setting is equivalent to this `flag=value`.
     Sets(&'static str),
     /// The setting's value is a flag of a component, which is looked up in these rows or in [`ANY_COMPONENT`].
@@ -47,6 +50,7 @@ pub const FLAGS: &[Row] = &[
     ("write-kubeconfig -o K3S_KUBECONFIG_OUTPUT", Same),
     ("write-kubeconfig-mode K3S_KUBECONFIG_MODE", Same),
     ("write-kubeconfig-group K3S_KUBECONFIG_GROUP", Same),
+    ("write-kubeconfig-name K3S_KUBECONFIG_NAME", Needless("`xebec kubeconfig` names a context")),
     ("cluster-init K3S_CLUSTER_INIT", Needless("more masters can join any first master")),
     ("K3S_DATA_DIR K3S_CLUSTER_RESET", Needless("only the flag counts, so that a leftover variable cannot move or reset a cluster")),
     ("agent-token K3S_AGENT_TOKEN", Same),
@@ -91,6 +95,7 @@ pub const FLAGS: &[Row] = &[
     ("etcd-s3-config-secret", Refused("give the Secret's values as --etcd-s3-… flags")),
     ("cluster-reset etcd-disable-snapshots etcd-snapshot-schedule-cron etcd-snapshot-retention etcd-snapshot-dir etcd-s3*", Same),
     ("etcd-snapshot-name etcd-snapshot-compress etcd-snapshot-reconcile-interval", Needless("snapshots have one format and fixed names; `xebec snapshot list` shows them")),
+    ("etcd-snapshot-restrictions", Needless("no client can choose where a master writes")),
     ("etcd-expose-metrics supervisor-metrics", Needless("the API serves all metrics, the datastore's at /metrics?component=store")),
     ("secrets-encryption secrets-encryption-provider", Needless(ENCRYPTED)),
 
@@ -171,9 +176,7 @@ const SCHEDULER: &[Row] = &[
 const PROXY: &[Row] = &[
     ("proxy-mode=nftables proxy-mode=iptables", Same),
     ("proxy-mode ipvs-*", Needless("there is no IPVS mode; the proxy uses nftables")),
-    ("metrics-bind-address=0.0.0.0", Sets("proxy-metrics-address=0.0.0.0:10249")),
-    ("metrics-bind-address=127.0.0.1", Sets("proxy-metrics-address=127.0.0.1:10249")),
-    ("metrics-bind-address", Renamed("proxy-metrics-address")),
+    ("metrics-bind-address", Address("proxy-metrics-address", 10249)),
     ("*-sync-period oom-score-adj", Needless(TUNING)),
     ("healthz-bind-address", Needless("use --proxy-healthz-port")),
     ("conntrack-*", Needless("set the sysctls net.netfilter.nf_conntrack_* on the host")),
