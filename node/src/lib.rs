@@ -45,7 +45,7 @@ pub use node_server::healthz::serve_healthz;
 pub use agent::run;
 pub use enroll::{
     CertificateError, EnrollConfig, EnrollError, EnrollToken, Enrolled, TokenClient, TokenExchange,
-    TokenSource, cluster_ca, enroll, key_hash, pem_der, pem_key_hash, saved_settings,
+    TokenSource, cluster_ca, enroll, key_hash, pem_der, pem_key_hash, reconnect, saved_settings,
 };
 pub use halt::{halt, wipe};
 pub use node_io::find_program;

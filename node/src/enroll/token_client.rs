@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use http::{HeaderName, HeaderValue};
+use http::{HeaderName, HeaderValue, Uri};
 use hyper_rustls::HttpsConnectorBuilder;
 use hyper_timeout::TimeoutConnector;
 use hyper_util::rt::TokioExecutor;
@@ -10,9 +10,9 @@ use kube::client::ConfigExt;
 use kube::{Client, Config};
 use node_core::config::Pem;
 use node_core::tls;
-use tower::{BoxError, ServiceBuilder};
+use tower::{BoxError, ServiceBuilder, ServiceExt};
 
-use super::EnrollError;
+use super::{EnrollError, reconnect};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -43,7 +43,12 @@ impl TokenClient<'_> {
         config.headers = self.headers;
         let tls = tls::master_client(&Pem::Inline(self.ca.into())).map_err(invalid)?;
         let https = HttpsConnectorBuilder::new().with_tls_config(tls.with_no_client_auth());
-        let mut connector = TimeoutConnector::new(https.https_only().enable_http1().build());
+        let https = https.https_only().enable_http1().build();
+        // Nothing has been sent when a connection fails here.
+        let mut connector = TimeoutConnector::new(tower::service_fn(move |uri: Uri| {
+            let https = https.clone();
+            reconnect(move || https.clone().oneshot(uri.clone()), |_| true)
+        }));
         connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
         connector.set_read_timeout(Some(self.read_timeout));
         let service = ServiceBuilder::new()

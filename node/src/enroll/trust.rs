@@ -39,7 +39,11 @@ enum KubeconfigCaError {
 /// When the server does not respond, or has another CA.
 pub async fn cluster_ca(server: &str, expected: &[u8; 32]) -> Result<String, EnrollError> {
     // A master that joins and a preflight check ask only once, so the client must outlast an election.
-    ca_with_hash(server, expected, advertised_cas(server, true).await?)
+    let advertised = super::reconnect(
+        || advertised_cas(server, true),
+        |error| matches!(error, EnrollError::Unreachable { .. }),
+    );
+    ca_with_hash(server, expected, advertised.await?)
 }
 
 /// As [`cluster_ca`], for a caller that retries by itself and says why it waits.

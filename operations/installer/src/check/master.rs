@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
 use node::PreflightFailure;
@@ -24,8 +24,10 @@ pub async fn responds(url: &str) -> bool {
 /// Checks that the master at `url` is reachable and that its clock agrees with this machine's. `may_be_down` is set if the machine has
 /// joined and knows other masters, or will wait for this one.
 pub async fn check(url: &str, may_be_down: bool) -> Vec<PreflightFailure> {
-    let theirs = tokio::time::timeout(RESPONSE_TIMEOUT, time_at(url)).await;
-    let lack = match theirs.context("timed out").flatten() {
+    let theirs = node::reconnect(|| time_at(url), |_| true);
+    let theirs = tokio::time::timeout(RESPONSE_TIMEOUT, theirs).await;
+    let silence = |_| anyhow!("no response within {} s", RESPONSE_TIMEOUT.as_secs());
+    let lack = match theirs.map_err(silence).flatten() {
         Ok(theirs) => {
             let seconds = Timestamp::now()
                 .duration_since(theirs)
