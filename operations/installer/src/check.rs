@@ -84,6 +84,8 @@ pub async fn report_some(mut options: Options, all: bool, counts: fn(&str) -> bo
         found.push(("master", master));
         if let Some(token) = role.token.as_deref().filter(|_| can_join) {
             found.push(("token", token::check(role, url, token).await));
+        } else if can_join && let Some(missing) = token::check_missing(role) {
+            found.push(("token", vec![missing]));
         }
     }
     if let Some(weakness) = role.pre_shared_token().and_then(|token| token.weakness()) {
@@ -133,15 +135,22 @@ fn kernel(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
 
 /// A Node whose name the API rejects would never register.
 fn node_name(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
-    if role.node.is_none() {
+    let Some(node) = &role.node else {
         return Vec::new();
-    }
+    };
+    // The name is also the value of this label, unless a flag sets the label.
+    let labels = &node.kubelet.config.node_labels;
+    let has_label = labels.contains_key("kubernetes.io/hostname");
+    let is_valid = |name: &str| {
+        api_machinery::dns_subdomain_errors(name).is_empty()
+            && (has_label || api_machinery::label_value_errors(name).is_empty())
+    };
     let what = match role.node_name.clone().map_or_else(machine::node_name, Ok) {
-        Ok(name) if api_machinery::dns_subdomain_errors(&name).is_empty() => return Vec::new(),
+        Ok(name) if is_valid(&name) => return Vec::new(),
         Ok(name) => format!("{name:?} is not a valid name for a Node"),
         Err(error) => format!("{error:#}"),
     };
-    let fix = "give a --node-name of lower-case letters, digits, '-' and '.', which begins and ends with a letter or digit";
+    let fix = "give a --node-name of at most 63 lower-case letters, digits, '-' and '.', which begins and ends with a letter or digit";
     vec![PreflightFailure::fatal(what, fix)]
 }
 

@@ -24,7 +24,23 @@ pub fn check(options: &Options) -> Vec<PreflightFailure> {
     let mut found: Vec<_> = options.listeners.iter().filter_map(lack).collect();
     let taken = options.optional_listeners.iter().filter_map(lack);
     found.extend(taken.map(|failure| PreflightFailure::warning(failure.what, failure.fix)));
+    found.extend(shared(&options.listeners));
     found
+}
+
+/// Returns a failure for each listener whose port an earlier one takes.
+fn shared(listeners: &[Listener]) -> impl Iterator<Item = PreflightFailure> {
+    let numbered = listeners.iter().enumerate();
+    numbered.filter_map(move |(at, &(flag, address, port))| {
+        let (other, ..) = listeners[..at].iter().find(|(_, theirs, taken)| {
+            *taken == port
+                && (*theirs == address || theirs.is_unspecified() || address.is_unspecified())
+        })?;
+        Some(PreflightFailure::fatal(
+            format!("--{other} and --{flag} are both {port}"),
+            "give one of them another port",
+        ))
+    })
 }
 
 /// Whether a process has a socket on this local port.

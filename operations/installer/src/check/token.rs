@@ -1,11 +1,14 @@
 //! Checks that the cluster accepts the join token for this role, without joining.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use admin::errors::describe;
 use anyhow::{Context, Result, bail, ensure};
+use file_util::text_file;
 use k8s_openapi::api::authorization::v1::SelfSubjectAccessReview;
 use kube::Api;
+use machine::service::Service;
 use masters::PATH;
 use masters::join_token::{self, JoinToken};
 use masters::pre_shared::{ExchangeError, PreSharedToken, exchange};
@@ -33,12 +36,35 @@ pub async fn check(role: &Role, url: &str, token: &str) -> Vec<PreflightFailure>
     }
 }
 
-/// Returns the advice for a failed token check. It suggests a new token only if the master was reached.
-fn advice(role: &Role, error: &anyhow::Error) -> String {
-    let create = format!(
+/// Returns the failure of a machine that must join and was given no token, unless its service has one.
+pub fn check_missing(role: &Role) -> Option<PreflightFailure> {
+    let may_have_one = match text_file::read(&role.service.environment_file()) {
+        Ok(variables) => variables.contains("_TOKEN") || variables.contains("K3S_CLUSTER_SECRET"),
+        Err(error) => error.kind() != ErrorKind::NotFound,
+    };
+    // A master that has joined may start without a store and without a token.
+    let may_have_joined = match role.data_dir.join(role.service.role).read_dir() {
+        Ok(_) => role.service != Service::AGENT,
+        Err(error) => error.kind() != ErrorKind::NotFound,
+    };
+    (!may_have_one && !may_have_joined).then(|| {
+        PreflightFailure::fatal(
+            "this machine has not joined a cluster, so it needs --token",
+            create_advice(role),
+        )
+    })
+}
+
+fn create_advice(role: &Role) -> String {
+    format!(
         "run `xebec token create --role {}` on a master",
         role.service.role
-    );
+    )
+}
+
+/// Returns the advice for a failed token check. It suggests a new token only if the master was reached.
+fn advice(role: &Role, error: &anyhow::Error) -> String {
+    let create = create_advice(role);
     match error.downcast_ref() {
         Some(EnrollError::WrongCa { .. }) => {
             format!("name a master of the token's cluster, or {create} of this one")
@@ -59,6 +85,9 @@ async fn check_pre_shared(
             format!("{url} cannot verify the token yet: {why}"),
             "start that master; this machine will wait for it",
         ),
+        error @ ExchangeError::NotSet => {
+            PreflightFailure::fatal(error.to_string(), create_advice(role))
+        }
         error => PreflightFailure::fatal(
             error.to_string(),
             "give the --token that the first master was started with",

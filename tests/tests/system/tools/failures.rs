@@ -11,11 +11,15 @@ const NEW_TOKEN: &str = "xebec token create";
 /// The failures, each as the command, the cause that it must name, and its advice. Words in capitals are placeholders for values that the
 /// test knows only at run time.
 #[rustfmt::skip]
-const FAILURES: [(&str, &str, &str); 15] = [
+const FAILURES: [(&str, &str, &str); 19] = [
     ("check agent --server NOBODY --token TOKEN", "Connection refused", "correct the URL"),
     ("check agent --server http://127.0.0.1:6443 --token TOKEN", "not of the form https://HOST:6443", "correct the URL"),
     ("check agent --server MASTER --token FOREIGN", "token:", "name a master of the token's cluster"),
     ("check agent --server MASTER --token UNKNOWN", "token:", "xebec token create --role agent"),
+    ("check agent --server MASTER", "so it needs --token", "xebec token create --role agent"),
+    ("check agent --server MASTER --token a-password", "has no pre-shared token", "xebec token create --role agent"),
+    ("check server --https-port 10250", "--https-port and --kubelet-port are both 10250", "another port"),
+    ("check server --node-name LONG", "not a valid name for a Node", "at most 63"),
     ("check server --join MASTER --token TOKEN", "the token is for another role", "xebec token create --role server"),
     ("check server --node-name rpi_1", "not a valid name for a Node", "--node-name"),
     ("check server --private-registry twice.yaml", "line 2, column 1: this key is set twice", "correct the file"),
@@ -48,6 +52,7 @@ fn each_failure_names_its_cause_and_the_advice_for_it() -> Result<()> {
         ("MASTER", master.unwrap_or_default().to_owned()),
         ("TOKEN", token.trim().to_owned()),
         ("FOREIGN", format!("K10{:064}::{secret}", 0)),
+        ("LONG", format!("{}.example", "a".repeat(60))),
         ("UNKNOWN", format!("{hash}::abcdef.0123456789abcdef")),
     ];
     for (command, cause, advice) in FAILURES {
