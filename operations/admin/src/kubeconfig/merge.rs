@@ -1,10 +1,11 @@
 //! Adds one cluster to a user's kubeconfig. Every other entry and every unknown field stays.
 
 use std::io::ErrorKind;
+use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use file_util::atomic_file;
+use file_util::atomic_file::Draft;
 use file_util::text_file;
 use serde_json::{Value, json};
 
@@ -58,7 +59,16 @@ impl Target {
     pub fn add(mut self, kubeconfig: &Value) -> Result<PathBuf> {
         merge(&mut self.content, kubeconfig);
         std::fs::create_dir_all(self.file.with_file_name(""))?;
-        atomic_file::write_private(&self.file, super::yaml(&self.content)?)?;
+        let mut draft = Draft::create(&self.file, 0o600)?;
+        draft.append(super::yaml(&self.content)?.as_bytes())?;
+        // Under sudo, the user would otherwise lose the file with all its other clusters.
+        if let Ok(old) = self.file.metadata()
+            && old.uid() != draft.path().metadata()?.uid()
+        {
+            lchown(draft.path(), Some(old.uid()), Some(old.gid()))
+                .with_context(|| format!("cannot keep the owner of {}", self.file.display()))?;
+        }
+        draft.finish()?;
         Ok(self.file)
     }
 }
@@ -117,8 +127,12 @@ mod tests {
             format!("{text}preferences: {{colors: true, token: '0123'}}\n"),
         )
         .unwrap();
+        // Only root can give the file away; for other users it stays their own.
+        let _ = lchown(&file, Some(1234), None);
+        let owner = file.metadata().unwrap().uid();
         add("second", "b").unwrap();
         add("second", "b").unwrap();
+        assert_eq!(file.metadata().unwrap().uid(), owner);
         assert!(
             add("first", "b")
                 .unwrap_err()
