@@ -38,7 +38,7 @@ pub async fn check(role: &Role, url: &str, token: &str) -> Vec<PreflightFailure>
 
 /// Returns the failure of a machine that must join and was given no token, unless its service has one.
 pub fn check_missing(role: &Role) -> Option<PreflightFailure> {
-    let may_have_one = match text_file::read(&role.service.environment_file()) {
+    let may_have_one = match text_file::read(role.service.environment_file()) {
         Ok(variables) => variables.contains("_TOKEN") || variables.contains("K3S_CLUSTER_SECRET"),
         Err(error) => error.kind() != ErrorKind::NotFound,
     };
