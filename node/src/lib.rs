@@ -35,16 +35,17 @@ pub use node_core::config::{
 pub use node_core::error::{AgentError, NameTaken};
 pub use node_core::removal::remove_tree;
 pub use node_core::shutdown::Shutdown;
-pub use node_core::sysctls::UnsafeSysctls;
+pub use node_core::sysctls::{UnsafeSysctls, is_safe_only_after};
 pub use node_core::thresholds::{MinimumReclaim, Signal, Thresholds};
 pub use node_runtime::containerd::{RegistryFindings, check_registries, client_environment};
 pub use node_runtime::images::has_imported_archives;
+pub use node_runtime::images::node_credentials::check_credential_providers;
 pub use node_server::healthz::serve_healthz;
 
 pub use agent::run;
 pub use enroll::{
     CertificateError, EnrollConfig, EnrollError, EnrollToken, Enrolled, TokenClient, TokenExchange,
-    TokenSource, cluster_ca, enroll, key_hash, pem_der, pem_key_hash, saved_settings,
+    TokenSource, cluster_ca, enroll, key_hash, pem_der, pem_key_hash, reconnect, saved_settings,
 };
 pub use halt::{halt, wipe};
 pub use node_io::find_program;

@@ -46,16 +46,19 @@ pub struct Options {
     pub address_error: Option<anyhow::Error>,
     /// The findings of the check `security`, which loads a master's flags and files as its start does.
     pub security: Vec<PreflightFailure>,
+    /// The findings of the check `add-ons`, or `None` if no flag names an add-on that needs a file.
+    pub addons: Option<Vec<PreflightFailure>>,
 }
 
 type Check = fn(&Options) -> Vec<PreflightFailure>;
 
-const CHECKS: [(&str, Check); 9] = [
+const CHECKS: [(&str, Check); 10] = [
     ("programs", programs),
     ("kernel", kernel),
     ("name", node_name),
     ("kubelet", kubelet),
     ("registries", registries),
+    ("credentials", credentials),
     ("address", address),
     ("ports", ports::check),
     ("firewall", firewall::check),
@@ -71,6 +74,7 @@ pub async fn report(options: Options, all: bool) -> Result<()> {
 pub async fn report_some(mut options: Options, all: bool, counts: fn(&str) -> bool) -> Result<()> {
     let mut found: Vec<_> = CHECKS.map(|(name, check)| (name, check(&options))).into();
     found.push(("security", std::mem::take(&mut options.security)));
+    found.extend(options.addons.take().map(|addons| ("add-ons", addons)));
     found.push(("network", network::check(&options).await));
     let role = &options.role;
     if let Some(url) = role.master.as_deref() {
@@ -80,6 +84,8 @@ pub async fn report_some(mut options: Options, all: bool, counts: fn(&str) -> bo
         found.push(("master", master));
         if let Some(token) = role.token.as_deref().filter(|_| can_join) {
             found.push(("token", token::check(role, url, token).await));
+        } else if can_join && let Some(missing) = token::check_missing(role) {
+            found.push(("token", vec![missing]));
         }
     }
     if let Some(weakness) = role.pre_shared_token().and_then(|token| token.weakness()) {
@@ -129,15 +135,22 @@ fn kernel(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
 
 /// A Node whose name the API rejects would never register.
 fn node_name(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
-    if role.node.is_none() {
+    let Some(node) = &role.node else {
         return Vec::new();
-    }
+    };
+    // The name is also the value of this label, unless a flag sets the label.
+    let labels = &node.kubelet.config.node_labels;
+    let has_label = labels.contains_key("kubernetes.io/hostname");
+    let is_valid = |name: &str| {
+        api_machinery::dns_subdomain_errors(name).is_empty()
+            && (has_label || api_machinery::label_value_errors(name).is_empty())
+    };
     let what = match role.node_name.clone().map_or_else(machine::node_name, Ok) {
-        Ok(name) if api_machinery::dns_subdomain_errors(&name).is_empty() => return Vec::new(),
+        Ok(name) if is_valid(&name) => return Vec::new(),
         Ok(name) => format!("{name:?} is not a valid name for a Node"),
         Err(error) => format!("{error:#}"),
     };
-    let fix = "give a --node-name of lower-case letters, digits, '-' and '.', which begins and ends with a letter or digit";
+    let fix = "give a --node-name of at most 63 lower-case letters, digits, '-' and '.', which begins and ends with a letter or digit";
     vec![PreflightFailure::fatal(what, fix)]
 }
 
@@ -164,6 +177,13 @@ fn registries(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
         .into_iter()
         .map(|what| PreflightFailure::warning(what, "correct or remove that key"));
     errors.chain(warnings).collect()
+}
+
+/// A node runs without its credential providers, so their errors are only warnings.
+fn credentials(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
+    let runtime = role.node.as_ref().map(|node| &node.kubelet.runtime);
+    let error = runtime.and_then(node::check_credential_providers);
+    Vec::from_iter(error.map(|what| PreflightFailure::warning(what, "correct the file")))
 }
 
 fn address(options: &Options) -> Vec<PreflightFailure> {

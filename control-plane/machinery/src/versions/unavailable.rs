@@ -45,6 +45,13 @@ pub fn unavailable(kind: &Kind, object: &Value, features: Features) -> Vec<Strin
     if let Some(root) = root.filter(|_| !kind.is_custom()) {
         search.value(Type::Struct(root), object, "");
     }
+    // The revision of a StatefulSet or DaemonSet is a patch with its pod template, which is stored in `spec` as it does in a PodTemplate.
+    if (group, &*kind.kind) == ("apps", "ControllerRevision")
+        && let Some(spec) = object.field(&["data", "spec"])
+        && let Some(template) = search.schema.kind("", "v1", "PodTemplate")
+    {
+        search.value(Type::Struct(template), spec, "data.spec");
+    }
     if (group, &*kind.kind) == ("autoscaling", "HorizontalPodAutoscaler")
         && object.number(&["spec", "minReplicas"]) == Some(0)
         && !features.enabled(Gate::HPAScaleToZero)
@@ -57,11 +64,12 @@ pub fn unavailable(kind: &Kind, object: &Value, features: Features) -> Vec<Strin
     search.found
 }
 
-/// Adds the paths of the CEL expressions that contain `call`.
+/// Adds the paths of the CEL expressions that contain `call`, apart from white space.
 fn calls_of(call: &str, value: &Value, path: &str, found: &mut Vec<String>) {
     match value {
         Value::String(text)
-            if text.contains(call) && CEL_FIELDS.iter().any(|end| path.ends_with(end)) =>
+            if CEL_FIELDS.iter().any(|end| path.ends_with(end))
+                && text.replace(char::is_whitespace, "").contains(call) =>
         {
             found.push(path.trim_start_matches('.').to_owned());
         }

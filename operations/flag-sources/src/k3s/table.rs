@@ -1,7 +1,8 @@
 //! The meaning of each k3s setting in Xebec. The tables of docs/k3s.md are generated from it.
 
 use Effect::{
-    Component, FeatureGates, Needless, Refused, Renamed, RuntimeConfig, Same, Sets, TokenFile,
+    Address, Component, FeatureGates, Needless, Refused, Renamed, RuntimeConfig, Same, Sets,
+    TokenFile,
 };
 
 #[derive(Clone, Copy)]
@@ -10,6 +11,8 @@ pub enum Effect {
     Same,
     /// The setting's value is passed to this Xebec flag.
     Renamed(&'static str),
+    /// The setting's value is passed to this Xebec flag, with this port if it is an IP address without one.
+    Address(&'static str, u16),
     /// The setting is equivalent to this `flag=value`.
     Sets(&'static str),
     /// The setting's value is a flag of a component, which is looked up in these rows or in [`ANY_COMPONENT`].
@@ -47,17 +50,17 @@ pub const FLAGS: &[Row] = &[
     ("write-kubeconfig -o K3S_KUBECONFIG_OUTPUT", Same),
     ("write-kubeconfig-mode K3S_KUBECONFIG_MODE", Same),
     ("write-kubeconfig-group K3S_KUBECONFIG_GROUP", Same),
+    ("write-kubeconfig-name K3S_KUBECONFIG_NAME", Needless("`xebec kubeconfig` names a context")),
     ("cluster-init K3S_CLUSTER_INIT", Needless("more masters can join any first master")),
     ("K3S_DATA_DIR K3S_CLUSTER_RESET", Needless("only the flag counts, so that a leftover variable cannot move or reset a cluster")),
     ("agent-token K3S_AGENT_TOKEN", Same),
     ("agent-token-file K3S_AGENT_TOKEN_FILE", TokenFile),
 
-    ("disable=local-storage disable=servicelb disable=coredns disable-agent disable-kube-proxy disable-network-policy", Same),
+    ("disable=local-storage disable=servicelb disable=coredns disable=gateway-api-crd disable-agent disable-kube-proxy disable-network-policy", Same),
     ("disable=traefik", Needless("Traefik is installed only with --ingress-controller traefik")),
     ("disable=metrics-server", Needless("the metrics API is built in, and a metrics-server that you install replaces it")),
     ("disable=runtimes", Needless("only runtimes that a node has get a RuntimeClass, and yours are left alone")),
-    ("disable=gateway-api-crd", Needless("Xebec installs no CRDs of the Gateway API")),
-    ("disable", Needless("only local-storage, servicelb and coredns are built in; to leave out a manifest, remove its file or add FILE.skip")),
+    ("disable", Needless("only local-storage, servicelb, coredns and gateway-api-crd are built in; to leave out a manifest, remove its file or add FILE.skip")),
     ("no-deploy", Needless("k3s no longer has it either; use --disable")),
     ("disable-cloud-controller kube-cloud-controller-manager-arg kube-cloud-controller-arg", Needless("there is no built-in cloud controller; for an external one set --cloud-provider external")),
     ("disable-helm-controller", Same),
@@ -92,6 +95,7 @@ pub const FLAGS: &[Row] = &[
     ("etcd-s3-config-secret", Refused("give the Secret's values as --etcd-s3-… flags")),
     ("cluster-reset etcd-disable-snapshots etcd-snapshot-schedule-cron etcd-snapshot-retention etcd-snapshot-dir etcd-s3*", Same),
     ("etcd-snapshot-name etcd-snapshot-compress etcd-snapshot-reconcile-interval", Needless("snapshots have one format and fixed names; `xebec snapshot list` shows them")),
+    ("etcd-snapshot-restrictions", Needless("no client can choose where a master writes")),
     ("etcd-expose-metrics supervisor-metrics", Needless("the API serves all metrics, the datastore's at /metrics?component=store")),
     ("secrets-encryption secrets-encryption-provider", Needless(ENCRYPTED)),
 
@@ -148,6 +152,7 @@ const API_SERVER: &[Row] = &[
 const CONTROLLER_MANAGER: &[Row] = &[
     ("allocate-node-cidrs controllers node-monitor-grace-period terminated-pod-gc-threshold horizontal-pod-autoscaler-* node-cidr-mask-size-*", Same),
     ("node-startup-grace-period node-eviction-rate secondary-node-eviction-rate unhealthy-zone-threshold large-cluster-size-threshold", Same),
+    ("disable-force-detach-on-timeout", Same),
     ("cluster-signing-duration tls-min-version=VersionTLS13", Same),
     ("node-cidr-mask-size", Renamed("node-cidr-mask-size-ipv4")),
     ("secure-port", Renamed("controller-manager-port")),
@@ -171,9 +176,7 @@ const SCHEDULER: &[Row] = &[
 const PROXY: &[Row] = &[
     ("proxy-mode=nftables proxy-mode=iptables", Same),
     ("proxy-mode ipvs-*", Needless("there is no IPVS mode; the proxy uses nftables")),
-    ("metrics-bind-address=0.0.0.0", Sets("proxy-metrics-address=0.0.0.0:10249")),
-    ("metrics-bind-address=127.0.0.1", Sets("proxy-metrics-address=127.0.0.1:10249")),
-    ("metrics-bind-address", Renamed("proxy-metrics-address")),
+    ("metrics-bind-address", Address("proxy-metrics-address", 10249)),
     ("*-sync-period oom-score-adj", Needless(TUNING)),
     ("healthz-bind-address", Needless("use --proxy-healthz-port")),
     ("conntrack-*", Needless("set the sysctls net.netfilter.nf_conntrack_* on the host")),
