@@ -36,6 +36,7 @@ impl State {
     /// Queues an entry that takes `bytes`.
     pub fn append(&mut self, entry: Entry, bytes: usize) {
         if self.cached.is_empty() {
+            assert_eq!(self.cached_bytes, 0, "an empty cache counts no bytes");
             self.cached_from = entry.log_id.index;
         }
         self.last = Some(entry.log_id);

@@ -159,8 +159,21 @@ impl Mvcc {
         effects: &mut Effects,
         run: impl FnOnce(&mut Write<'_, '_>) -> Result<Outcome, Failure>,
     ) -> Result<Outcome, Failure> {
+        let earlier_events = effects.events.len();
         let mut write = Write::new(view, self.horizon, &mut effects.events);
-        let outcome = run(&mut write)?;
+        let outcome = run(&mut write);
+        let has_events = write.events.len() > earlier_events;
+        assert_eq!(
+            write.revision() > self.horizon.revision,
+            has_events,
+            "a write takes a new revision exactly if it has watch events"
+        );
+        let is_rejected = matches!(outcome, Err(Failure::Refused(_)));
+        assert!(
+            !(is_rejected && has_events),
+            "a rejected write changes no key"
+        );
+        let outcome = outcome?;
         self.horizon.revision = write.revision();
         Ok(outcome)
     }

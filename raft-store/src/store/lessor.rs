@@ -79,6 +79,10 @@ impl Deadlines {
 
     /// Returns up to `max` expired leases, and marks them as being revoked.
     fn take_expired(&mut self, now: Instant, max: usize) -> Vec<i64> {
+        assert!(
+            self.order.len() <= self.leases.len(),
+            "a lease has at most one deadline"
+        );
         let mut expired = Vec::new();
         while expired.len() < max
             && let Some(&(deadline, id)) = self.order.first()

@@ -57,7 +57,13 @@ impl Hub {
 
     /// Takes the events of newly applied revisions; called by apply, after the view shows them.
     pub fn publish(&self, horizon: RevisionBounds, events: Vec<Arc<Event>>) {
-        if *self.applied.borrow() == horizon.revision {
+        let applied = *self.applied.borrow();
+        assert!(
+            applied <= horizon.revision,
+            "apply never lowers the revision"
+        );
+        if applied == horizon.revision {
+            assert!(events.is_empty(), "watch events have a new revision");
             return;
         }
         self.metrics.revision.set(horizon.revision);

@@ -43,6 +43,13 @@ impl State {
         let revision = self.revisions.pop_front()?;
         self.bytes -= held(&revision);
         self.events -= revision.events.len();
+        if self.revisions.is_empty() {
+            assert_eq!(
+                (self.bytes, self.events),
+                (0, 0),
+                "an empty queue counts nothing"
+            );
+        }
         Some(revision)
     }
 

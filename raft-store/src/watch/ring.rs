@@ -46,6 +46,9 @@ impl Ring {
     pub fn push(&mut self, events: Vec<Arc<Event>>) {
         for events in events.chunk_by(|a, b| a.kv.mod_revision == b.kv.mod_revision) {
             let revision = events[0].kv.mod_revision;
+            let newest = self.revisions.back();
+            let earliest = newest.map_or(self.complete_from, |(newest, _)| newest.revision + 1);
+            assert!(revision >= earliest, "the revisions in the ring ascend");
             let bytes = events.iter().map(|event| event_bytes(event)).sum();
             self.revisions.push_back((
                 Revision {

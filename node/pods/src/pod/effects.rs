@@ -61,10 +61,28 @@ impl Worker {
                     self.start(pod, &name, restart_count, crashed_at).await?;
                     true
                 }
-                Action::Hold { .. } | Action::Finish => false,
+                Action::Hold { .. } | Action::Finish => {
+                    unreachable!("`sync` handles holds and the end of the pod")
+                }
             };
         }
         Ok(acted)
+    }
+
+    /// Asserts that the worker may create a sandbox or start a container.
+    pub(super) fn assert_may_start(&self) {
+        assert!(
+            self.is_confirmed,
+            "nothing starts for a pod that is known only from its checkpoint"
+        );
+        assert!(
+            !self.observed.terminating,
+            "nothing starts for a deleted pod"
+        );
+        assert!(
+            self.termination.is_none(),
+            "nothing starts for a pod that the node has ended"
+        );
     }
 
     pub(super) fn killer<'a>(&self, pod: &'a Pod, grace_seconds: i64) -> Killer<'a> {

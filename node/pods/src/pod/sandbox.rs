@@ -34,6 +34,7 @@ impl Worker {
         pod: &Pod,
         attempt: u32,
     ) -> Result<bool, Interrupted> {
+        self.assert_may_start();
         let deps = self.deps.clone();
         self.await_predecessors(pod).await?;
         if !spec::host_network(pod)

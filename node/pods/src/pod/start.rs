@@ -53,6 +53,7 @@ impl Worker {
         restart_count: u32,
         crashed_at: Option<Timestamp>,
     ) -> Result<(), Interrupted> {
+        self.assert_may_start();
         let container =
             spec::any_container(pod, name).expect("`decide` names a container of the pod");
         let started = self.try_start(pod, &container, restart_count).await;

@@ -251,6 +251,10 @@ impl Worker {
 
     /// Releases the resources that the pod used. If that fails, returns the time at which to retry.
     async fn clean_up(&mut self, pod: &Pod) -> Result<(), Timestamp> {
+        assert!(
+            self.observed.running().next().is_none(),
+            "a pod keeps its devices and volumes while a container runs"
+        );
         if let Some(at) = self.clean_up_retry.pending(self.deps.clock.now()) {
             return Err(at);
         }

@@ -48,6 +48,10 @@ impl CacheEvent {
         current: Option<Arc<CachedObject>>,
         previous: Option<Arc<CachedObject>>,
     ) -> Self {
+        assert!(
+            current.is_some() || previous.is_some(),
+            "a change has an object before or after it"
+        );
         Self {
             revision,
             weight: weight(current.as_deref(), previous.as_deref()),

@@ -76,6 +76,9 @@ impl History {
             self.bytes -= oldest.weight();
             self.since = oldest.revision;
         }
+        if self.events.is_empty() {
+            assert_eq!(self.bytes, 0, "an empty history counts no bytes");
+        }
     }
 
     /// Changes after `revision`, in order.

@@ -97,6 +97,11 @@ impl Objects {
 
     /// Inserts a key without its object, for [`Layout::KeysOnly`].
     pub fn insert_key(&mut self, key: &str) {
+        assert_eq!(
+            self.layout,
+            Layout::KeysOnly,
+            "other layouts hold the object of each key"
+        );
         self.keys.insert(key.into(), UNKNOWN_SIZE);
     }
 
@@ -116,10 +121,13 @@ impl Objects {
         if old == new {
             return;
         }
-        if let Some(node) = old.as_deref()
-            && let Some(bound) = self.by_node.get_mut(node)
-        {
-            bound.remove(key);
+        if let Some(node) = old.as_deref() {
+            let bound = self
+                .by_node
+                .get_mut(node)
+                .expect("the node of a bound object is indexed");
+            let was_indexed = bound.remove(key);
+            assert!(was_indexed, "a bound object is indexed under its node");
             if bound.is_empty() {
                 self.by_node.remove(node);
             }

@@ -157,6 +157,8 @@ impl Watchers {
 
     /// Removes dropped watchers that no change has detected yet.
     fn sweep(&mut self) {
+        let indexed: usize = self.by_interest.values().map(Vec::len).sum();
+        assert_eq!(self.len, indexed, "every watcher is counted once");
         self.by_interest.retain(|_, watchers| {
             watchers.retain(|w| w.strong_count() > 0);
             !watchers.is_empty()
@@ -187,6 +189,7 @@ impl Shared {
             return true;
         }
         let mut queue = self.queue.lock();
+        assert!(!queue.closed, "a terminated watcher gets no more changes");
         let waiting = queue.events.len();
         let bytes = queue.bytes + event.weight();
         let factor = if queue.may_lag { LAG_FACTOR } else { 1 };
