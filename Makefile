@@ -1,5 +1,5 @@
 # The commands of the README. Everything they do is in scripts/, one file each.
-.PHONY: up down ha ha-down clean-data build testbed test test-long test-cargo-install check-costs lint setup kubectl images package root
+.PHONY: up down ha ha-down clean-data build testbed test test-long test-cargo-install coverage check-costs lint setup kubectl images package root
 SHELL = /bin/bash
 
 # sudo forgets the caller's PATH, and with it a Rust toolchain in the caller's home.
@@ -70,6 +70,9 @@ test-long: root setup kubectl images
 
 test-cargo-install: PARTS = cargo-install
 test-cargo-install: test-long
+
+coverage: root setup kubectl
+	@scripts/coverage.sh
 
 # Compares two binaries before a release: `make check-costs RELEASED=old/xebec NEW=new/xebec`.
 check-costs: setup

@@ -50,6 +50,23 @@ jobs:
       - uses: ./.github/actions/prepare
       - uses: ./.github/actions/test-data
 
+  coverage:
+    needs: last-release
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: ./.github/actions/prepare
+      - uses: ./.github/actions/test-data
+      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" XEBEC_REQUIRE_TEST_DATA=1 make coverage
+      - uses: actions/upload-artifact@v4
+        if: ${{ !cancelled() }}
+        with:
+          name: coverage
+          path: ~/.cache/xebec/target/coverage/report
+
   long:
     needs: last-release
     runs-on: ubuntu-24.04
