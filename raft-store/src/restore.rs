@@ -255,7 +255,7 @@ fn build(
 }
 
 /// Writes the new cluster's members and revision into the restored state, and creates this member's log.
-fn found(
+fn init_new_cluster(
     engine: &Engine,
     mut writes: WriteSet,
     applied: LogId,

@@ -43,7 +43,7 @@ use config::{adopt_features, control_plane_config, follower, leadership};
 use lifetime::Lifetime;
 
 /// The master's names and addresses, with the defaults detected for those that the flags do not set.
-struct Identified {
+struct ResolvedConfig {
     node_name: String,
     advertise_address: IpAddr,
     node_ip: IpAddr,
@@ -101,7 +101,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
         () = signals.received() => return Ok(()),
     };
     api_vip::check(&args, advertise_address)?;
-    let identified = Identified {
+    let resolved = ResolvedConfig {
         node_name: name,
         advertise_address,
         node_ip: args
@@ -114,7 +114,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
         bucket,
         security,
     };
-    match serve(&args, &identified, &server, &disk, &mut signals).await? {
+    match serve(&args, &resolved, &server, &disk, &mut signals).await? {
         End::Signal => Ok(()),
         End::Restart => Err(process::restart()),
     }
@@ -157,25 +157,25 @@ pub(super) fn check_addresses(args: &ServerArgs) -> Result<()> {
 
 async fn serve(
     args: &ServerArgs,
-    identified: &Identified,
+    resolved: &ResolvedConfig,
     server: &Path,
     disk: &DataDisk,
     signals: &mut StopSignals,
 ) -> Result<End> {
-    let mut moved = pin!(address::changed(args, identified));
+    let mut moved = pin!(address::changed(args, resolved));
     let opened = tokio::select! {
-        opened = open(args, identified, server) => opened?,
+        opened = open(args, resolved, server) => opened?,
         () = signals.received() => return Ok(End::Signal),
     };
     disk.record();
     let store = opened.store.clone();
-    let lifetime = Lifetime::begin(args, identified, &opened);
+    let lifetime = Lifetime::begin(args, resolved, &opened);
     let begun = tokio::select! {
-        begun = start(args, identified, server, opened, &lifetime) => match begun {
+        begun = start(args, resolved, server, opened, &lifetime) => match begun {
             Ok(running) => Ok(running),
             Err(error) => Err(Err(masters::failed_start(&store, error).await)),
         },
-        why = masters::ended(&store, server, &identified.fenced) => Err(Err(why)),
+        why = masters::ended(&store, server, &resolved.fenced) => Err(Err(why)),
         () = &mut moved => Err(Ok(End::Restart)),
         () = signals.received() => Err(Ok(End::Signal)),
     };
@@ -196,14 +196,14 @@ async fn serve(
             return outcome;
         }
     };
-    addons::start(args, identified, &store, &control_plane, &lifetime);
+    addons::start(args, resolved, &store, &control_plane, &lifetime);
     notify_ready();
-    let api = SocketAddr::new(identified.advertise_address, args.https_port);
+    let api = SocketAddr::new(resolved.advertise_address, args.https_port);
     tracing::info!(api = %format_args!("https://{api}"), kubeconfig = %control_plane.kubeconfig().display(), "xebec server is ready");
 
     let outcome = tokio::select! {
         () = signals.received() => Ok(End::Signal),
-        why = masters::ended(&store, server, &identified.fenced) => Err(why),
+        why = masters::ended(&store, server, &resolved.fenced) => Err(why),
         () = &mut moved => Ok(End::Restart),
         () = follower.restart_due() => Ok(End::Restart),
     };
@@ -243,24 +243,24 @@ struct Opened {
 }
 
 /// Joins where the flags ask for it, and opens this master's member of the store.
-async fn open(args: &ServerArgs, identified: &Identified, server: &Path) -> Result<Opened> {
+async fn open(args: &ServerArgs, resolved: &ResolvedConfig, server: &Path) -> Result<Opened> {
     let member = masters::Member {
-        name: &identified.node_name,
-        advertise_address: identified.advertise_address,
+        name: &resolved.node_name,
+        advertise_address: resolved.advertise_address,
         peer_port: args.store_peer_port,
         client_port: args.store_client_port,
         quota_bytes: args.quota.bytes(),
         timers: args.timers.fixed()?,
-        fenced: &identified.fenced,
-        health: &identified.health,
+        fenced: &resolved.fenced,
+        health: &resolved.health,
     };
     masters::complete_take_over(server)?;
     let options = args.master_options();
     let bootstrap = masters::begin(&options, server, &member).await?;
     let settings = args.expected_settings()?;
-    settings::check_address(&options, &settings, identified.advertise_address)?;
+    settings::check_address(&options, &settings, resolved.advertise_address)?;
     let expected = watch::channel(settings.clone()).1;
-    let config = control_plane_config(args, identified, &identified.security, &expected, 0);
+    let config = control_plane_config(args, resolved, &resolved.security, &expected, 0);
     let pki = control_plane::certificates(&config)?;
     let tls = pki.store_tls()?;
     let store = masters::open(server, &member, &tls, bootstrap).await?;
@@ -288,28 +288,28 @@ struct Running {
 
 async fn start(
     args: &ServerArgs,
-    identified: &Identified,
+    resolved: &ResolvedConfig,
     server: &Path,
     opened: Opened,
     lifetime: &Lifetime,
 ) -> Result<Running> {
     let (store, pki, tls) = (opened.store, opened.pki, opened.tls);
-    notify_of_reset(args, identified, &store, &tls, lifetime);
-    let front = etcd_front(args, identified, &store, tls, lifetime).await?;
-    let (name, health) = (&identified.node_name, &identified.health);
+    notify_of_reset(args, resolved, &store, &tls, lifetime);
+    let front = etcd_front(args, resolved, &store, tls, lifetime).await?;
+    let (name, health) = (&resolved.node_name, &resolved.health);
     monitor_disk(&store, args, health, lifetime);
-    let versions = catch_up(args, identified, &store, server, &pki).await?;
+    let versions = catch_up(args, resolved, &store, server, &pki).await?;
     let options = args.master_options();
     let record = settings::decide(&store, &options, name, opened.settings, &versions).await?;
-    let security = adopt_features(args, identified, record.settings.features())?;
+    let security = adopt_features(args, resolved, record.settings.features())?;
     let settings = follow_settings(&store, server, record.settings, health, lifetime);
     let living = watch_masters(args, &store, health, lifetime);
     let node_shutdown = node::Shutdown::on_master(living.clone());
-    let schedule = args.snapshots.options(identified.bucket.clone());
+    let schedule = args.snapshots.options(resolved.bucket.clone());
     let (snapshots, saving) = backups::schedule(schedule, &store, server, name, health).unzip();
-    let follower = follower(&store, identified, &settings, &living);
+    let follower = follower(&store, resolved, &settings, &living);
     let cluster_id = store.status().cluster_id;
-    let mut config = control_plane_config(args, identified, &security, &settings, cluster_id);
+    let mut config = control_plane_config(args, resolved, &security, &settings, cluster_id);
     config.local_storage &= !record.disable_local_storage;
     let extension = masters::Masters {
         living: living.clone(),
@@ -335,7 +335,7 @@ async fn start(
         masters::keep_bundle(&store, server).await?;
         watch_keys(&store, server, pki.clone(), health, lifetime);
         let (api, shutdown) = (&control_plane, node_shutdown.clone());
-        own_node::start(args, identified, &settings, api, &pki, shutdown, lifetime)
+        own_node::start(args, resolved, &settings, api, &pki, shutdown, lifetime)
     };
     let agent = match agent.await {
         Ok(agent) => agent,
@@ -347,18 +347,18 @@ async fn start(
     pre_shared::start(issuer, &control_plane, pki.clone(), health, lifetime);
     journal::maintain(history, health, lifetime);
     masters::warn_about_two(&store);
-    show_metrics(&store, front, living, &control_plane, identified, lifetime);
+    show_metrics(&store, front, living, &control_plane, resolved, lifetime);
     // Not before the store holds the cluster's keys.
     let flush_backup = saving.map(|tasks| start_backups(tasks, lifetime));
-    let api = SocketAddr::new(identified.advertise_address, port);
+    let api = SocketAddr::new(resolved.advertise_address, port);
     Ok(Running {
         control_plane,
         agent,
         node_shutdown,
         flush_backup,
         follower,
-        api_vip: api_vip::start(args, identified, settings, store.clone(), pki, stop.clone()),
-        heartbeat: keep_heartbeat(store, identified, api, stop.clone()),
+        api_vip: api_vip::start(args, resolved, settings, store.clone(), pki, stop.clone()),
+        heartbeat: keep_heartbeat(store, resolved, api, stop.clone()),
     })
 }
 
@@ -373,7 +373,7 @@ fn start_backups(tasks: backups::Tasks, lifetime: &Lifetime) -> BoxFuture<'stati
 /// etcd's API over the store, served unless its port is 0.
 async fn etcd_front(
     args: &ServerArgs,
-    identified: &Identified,
+    resolved: &ResolvedConfig,
     store: &Store,
     tls: StoreTls,
     lifetime: &Lifetime,
@@ -384,7 +384,7 @@ async fn etcd_front(
     options.quota_bytes = args.quota.bytes().cast_signed();
     let front = Front::new(store.clone(), options, lifetime.shutdown.clone());
     if args.store_client_port != 0 {
-        serve_store(args, identified, front.clone(), tls, lifetime).await?;
+        serve_store(args, resolved, front.clone(), tls, lifetime).await?;
     }
     Ok(front)
 }
@@ -408,19 +408,19 @@ fn show_metrics(
     front: Front,
     living: control_plane::LivingMasters,
     control_plane: &ControlPlane,
-    identified: &Identified,
+    resolved: &ResolvedConfig,
     lifetime: &Lifetime,
 ) {
     let metrics = masters::metrics::Metrics {
-        health: identified.health.clone(),
+        health: resolved.health.clone(),
         store: store.clone(),
         front,
         living,
-        address: identified.advertise_address,
+        address: resolved.advertise_address,
     };
     let targets = control_plane.scrape_targets();
     let run = move || metrics.clone().run(targets.clone());
-    let check = identified.health.check("metrics", TASK_FIX);
+    let check = resolved.health.check("metrics", TASK_FIX);
     lifetime
         .tasks
         .spawn(check.keep_running(lifetime.shutdown.clone(), run));
@@ -428,13 +428,13 @@ fn show_metrics(
 
 fn notify_of_reset(
     args: &ServerArgs,
-    identified: &Identified,
+    resolved: &ResolvedConfig,
     store: &Store,
     tls: &StoreTls,
     lifetime: &Lifetime,
 ) {
-    let api = SocketAddr::new(identified.advertise_address, args.https_port);
-    let check = identified.health.check("reset-notice", TASK_FIX);
+    let api = SocketAddr::new(resolved.advertise_address, args.https_port);
+    let check = resolved.health.check("reset-notice", TASK_FIX);
     let (server, stop) = (args.data_dir.join("server"), lifetime.shutdown.clone());
     lifetime.tasks.spawn(masters::notify_of_reset(
         store, server, tls, api, check, stop,
@@ -497,13 +497,13 @@ fn follow_settings(
 
 fn keep_heartbeat(
     store: Store,
-    identified: &Identified,
+    resolved: &ResolvedConfig,
     api: SocketAddr,
     stop: CancellationToken,
 ) -> JoinHandle<()> {
     let (name, check) = (
-        identified.node_name.clone(),
-        identified.health.check("master-lease", TASK_FIX),
+        resolved.node_name.clone(),
+        resolved.health.check("master-lease", TASK_FIX),
     );
     tokio::spawn(check.supervise(stop.clone(), move || {
         masters::keep_heartbeat(store.clone(), name.clone(), api, stop.clone()).map(anyhow::Ok)
@@ -513,12 +513,12 @@ fn keep_heartbeat(
 /// Waits for a quorum, and then learns the other masters' versions and the keys that were rotated meanwhile.
 async fn catch_up(
     args: &ServerArgs,
-    identified: &Identified,
+    resolved: &ResolvedConfig,
     store: &Store,
     server: &Path,
     pki: &Pki,
 ) -> Result<masters::Versions> {
-    let (name, health) = (&identified.node_name, &identified.health);
+    let (name, health) = (&resolved.node_name, &resolved.health);
     masters::quorum::wait(store, health).await;
     masters::clear_obsolete_alarms(store, args.quota.bytes()).await;
     let versions = masters::Versions::negotiate(store, name, health).await?;
@@ -534,12 +534,12 @@ async fn catch_up(
 /// Serves etcd's API to clients on other machines that have a certificate of the store's CA.
 async fn serve_store(
     args: &ServerArgs,
-    identified: &Identified,
+    resolved: &ResolvedConfig,
     front: Front,
     tls: StoreTls,
     lifetime: &Lifetime,
 ) -> Result<()> {
-    let address = SocketAddr::new(identified.advertise_address, args.store_client_port);
+    let address = SocketAddr::new(resolved.advertise_address, args.store_client_port);
     let listener = tokio::net::TcpListener::bind(address).await;
     let listener = listener.with_context(|| {
         format!(
@@ -557,7 +557,7 @@ async fn serve_store(
             anyhow::Ok(front.serve(listener, Some(tls)).await?)
         }
     };
-    let check = identified.health.check("etcd-listener", TASK_FIX);
+    let check = resolved.health.check("etcd-listener", TASK_FIX);
     lifetime
         .tasks
         .spawn(check.supervise(lifetime.shutdown.clone(), serve));

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::Masters;
 use crate::folder::File;
-use crate::held::Reason;
 use crate::objects::ObjectId;
+use crate::prune_exemptions::Reason;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

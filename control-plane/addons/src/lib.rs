@@ -8,7 +8,6 @@
 mod addon;
 mod folder;
 mod gateway_api;
-mod held;
 mod helm;
 mod manifest;
 #[cfg(test)]
@@ -16,6 +15,7 @@ mod model_test;
 mod objects;
 mod problems;
 mod prune;
+mod prune_exemptions;
 mod publish;
 mod reconcile;
 mod rejection;
@@ -37,8 +37,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub use gateway_api::{GATEWAY_CRDS, GatewayCrdsError, read_gateway_crds};
-pub use held::{HeldBack, held_back};
 pub use helm::HelmConfig;
+pub use prune_exemptions::{HeldBack, held_back};
 pub use secrets::TYPE as SECRET_TYPE;
 pub use traefik::{TRAEFIK, TRAEFIK_GATEWAY, TRAEFIK_WITH_GATEWAY};
 

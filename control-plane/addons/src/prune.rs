@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use api_machinery::{ObjectExt, Status, group_version};
 use serde_json::Value;
 
-use crate::held::Reason;
 use crate::objects::{Api, CRD, ObjectId, is_created, is_gateway_crd, is_managed};
+use crate::prune_exemptions::Reason;
 
 /// The groups and kinds whose deletion loses data that no manifest brings back.
 const DATA: [(&str, &str); 5] = [

@@ -27,8 +27,8 @@ use crate::support::history::{
 };
 use crate::support::{
     Backoff, Batcher, Expectations, LONG_BATCH, Meta, PodControl, Selector, claim_objects,
-    is_namespace_terminating, join_in_turns, next_availability, owned_and_orphans, owner_reference,
-    pod_from_template, route_dependents, route_pods, slow_start,
+    is_namespace_terminating, join_all_fairly, next_availability, owned_and_orphans,
+    owner_reference, pod_from_template, route_dependents, route_pods, slow_start,
 };
 use placement::{add_tolerations, pin_to_node, placement, places_alike, target_node};
 use plan::{NodePods, POD_TEMPLATE_GENERATION, Plan, TEMPLATE_GENERATION};
@@ -265,7 +265,7 @@ impl DaemonSetController {
         for _ in created..create.len() {
             self.expectations.creation_observed(key);
         }
-        let results = join_in_turns(
+        let results = join_all_fairly(
             delete
                 .iter()
                 .map(|pod| async {

@@ -20,8 +20,8 @@ use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::{Error, Outcome};
 use crate::support::{
     Batcher, Expectations, Meta, PodControl, PodSummary, SHORT_BATCH, Selector, claim_objects,
-    controller_of, is_active, is_namespace_terminating, join_in_turns, next_availability, orphans,
-    owner_reference, pod_from_template, route_pods, slow_start,
+    controller_of, is_active, is_namespace_terminating, join_all_fairly, next_availability,
+    orphans, owner_reference, pod_from_template, route_pods, slow_start,
 };
 use kinds::Replicated;
 use plan::{Plan, calculate_status, is_transient, plan};
@@ -91,7 +91,7 @@ impl<K: Replicated> ReplicaController<K> {
     async fn delete(&self, key: &ObjectKey, owner: &K, pods: &[Arc<PodSummary>]) -> Outcome {
         self.expectations
             .expect_deletions(key, pods.iter().map(|p| p.uid().to_owned()));
-        let results = join_in_turns(
+        let results = join_all_fairly(
             pods.iter()
                 .map(|pod| async {
                     let result = self.pod_control.delete(owner, pod.name(), pod.uid()).await;

@@ -9,6 +9,7 @@ mod backoff;
 mod batching;
 pub(crate) mod conditions;
 mod expectations;
+mod fair_join;
 mod finalizers;
 mod hash;
 pub(crate) mod history;
@@ -20,7 +21,6 @@ mod pod_summary;
 mod pods;
 mod routing;
 mod scaled;
-mod turns;
 
 pub(crate) use adoption::{claim_matching, claim_objects};
 pub(crate) use backoff::Backoff;
@@ -28,6 +28,7 @@ pub(crate) use batching::{Batcher, Churn, LONG_BATCH, SHORT_BATCH};
 pub(crate) use corev1_helpers::has_labels;
 pub(crate) use corev1_helpers::is_node_ready as is_ready_node;
 pub(crate) use expectations::Expectations;
+pub(crate) use fair_join::join_all_fairly;
 pub(crate) use finalizers::set_finalizer;
 pub(crate) use hash::computed_hash;
 pub(crate) use labels::Selector;
@@ -40,7 +41,6 @@ pub(crate) use routing::{
     Selectors, index_orphans, orphans, owned_and_orphans, resolve, route_dependents, route_pods,
 };
 pub(crate) use scaled::scaled_value;
-pub(crate) use turns::join_in_turns;
 
 /// Returns whether the cluster's version has a change that Kubernetes made in `version` without a feature gate.
 pub(crate) fn since(version: features::KubernetesVersion) -> bool {

@@ -75,6 +75,6 @@ pub fn cni_conf_dir(agent_dir: &Path) -> PathBuf {
 }
 
 /// Loads the rules of a pod network in the caller's network namespace.
-pub(crate) async fn trial(config: &NetworkConfig) -> Result<(), crate::NetworkError> {
+pub(crate) async fn check_support(config: &NetworkConfig) -> Result<(), crate::NetworkError> {
     rules::apply(&plan::Plan::new(config)?).await
 }

@@ -24,13 +24,13 @@ mod gate;
 mod names;
 mod owners;
 mod plan;
+mod preflight;
 mod ranges;
 mod rules;
 mod sandboxes;
 mod sets;
 #[cfg(test)]
 mod tests;
-mod trial;
 mod watch;
 
 use std::net::IpAddr;
@@ -38,7 +38,7 @@ use std::path::PathBuf;
 
 pub(crate) use enforce::{Enforcer, remove_rules};
 pub use gate::{Denied, NotEnforced, PolicyGate};
-pub(crate) use trial::trial;
+pub(crate) use preflight::check_support;
 pub(crate) use watch::{Event, watch};
 
 use crate::config::Config;

@@ -86,16 +86,17 @@ impl Preflight {
 
 async fn try_parts(config: Config) -> Vec<NetworkError> {
     let mut outcomes = vec![
-        routes::trial(&(&config).into()).await,
-        proxy::trial(&config).await,
+        routes::check_support(&(&config).into()).await,
+        proxy::check_support(&config).await,
     ];
     if config.pod_network {
         outcomes.push(
-            pod_network::trial(&NetworkConfig::new(&config, config.cluster_cidrs.clone())).await,
+            pod_network::check_support(&NetworkConfig::new(&config, config.cluster_cidrs.clone()))
+                .await,
         );
     }
     if config.network_policy {
-        outcomes.push(policy::trial(&config).await);
+        outcomes.push(policy::check_support(&config).await);
     }
     outcomes.into_iter().filter_map(Result::err).collect()
 }

@@ -19,9 +19,9 @@ mod kernel_tests;
 mod metrics;
 mod nftables;
 mod plan;
+mod preflight;
 mod service_health;
 mod startup;
-mod trial;
 mod udp;
 
 use std::net::IpAddr;
@@ -44,8 +44,8 @@ pub(crate) use apply::run;
 pub(crate) use firewall::remove_rules;
 pub(crate) use health::{Health, router as health_router};
 pub(crate) use metrics::router as metrics_router;
+pub(crate) use preflight::check_support;
 pub(crate) use startup::Saved;
-pub(crate) use trial::trial;
 
 /// The settings of this node and the cluster that the proxy needs, for one address family.
 #[derive(Debug, Clone)]

@@ -36,7 +36,7 @@ use tokio::time::sleep;
 
 pub(crate) use self::conflicts::overlapping_network;
 use self::kernel::Reconciler;
-pub(crate) use self::kernel::{remove, trial};
+pub(crate) use self::kernel::{check_support, remove};
 pub(crate) use self::nodes::{NodeAliases, Nodes, aliases, watch_nodes};
 pub(crate) use self::plan::pod_mtu;
 use self::plan::{Source, State};

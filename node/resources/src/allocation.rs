@@ -115,7 +115,8 @@ impl Allocations {
             let own = resources.entry(POD_LEVEL.into());
             own.or_insert_with(|| pod_level(pod));
         }
-        self.cpu_manager.add(&with(pod, &allocation.allocated));
+        self.cpu_manager
+            .add(&with_resources(pod, &allocation.allocated));
         let entry = Entry {
             pod: pod.clone(),
             allocation,
@@ -138,7 +139,10 @@ impl Allocations {
     pub fn allocated(&self, pod: &Arc<Pod>) -> Arc<Pod> {
         let state = self.state.lock();
         let entry = state.pods.get(spec::uid(pod));
-        entry.map_or_else(|| pod.clone(), |e| with(pod, &e.allocation.allocated))
+        entry.map_or_else(
+            || pod.clone(),
+            |e| with_resources(pod, &e.allocation.allocated),
+        )
     }
 
     /// Allocates the resources that the pod requests now, if they fit. Returns its allocation, and the reason if the request is still
@@ -192,7 +196,7 @@ impl Allocations {
     /// Returns all pods that have an allocation, each with its allocated resources.
     pub fn pods(&self) -> Vec<Arc<Pod>> {
         let state = self.state.lock();
-        let promised = |e: &Entry| with(&e.pod, &e.allocation.allocated);
+        let promised = |e: &Entry| with_resources(&e.pod, &e.allocation.allocated);
         state.pods.values().map(promised).collect()
     }
 
@@ -251,7 +255,7 @@ impl Allocations {
         let Some(entry) = state.pods.get_mut(uid) else {
             return;
         };
-        let allocated = with(&entry.pod, &entry.allocation.allocated);
+        let allocated = with_resources(&entry.pod, &entry.allocation.allocated);
         let forbidden = self.swap.forbids_resize(&allocated, &entry.pod);
         let forbidden =
             forbidden.or_else(|| self.cpu_manager.forbids_resize(&allocated, &entry.pod));
@@ -330,7 +334,7 @@ fn fits(capacity: Amount, used: Amount, had: Amount, desired: Amount) -> Result<
 }
 
 fn requests(entry: &Entry) -> Amount {
-    pod_requests(&with(&entry.pod, &entry.allocation.allocated))
+    pod_requests(&with_resources(&entry.pod, &entry.allocation.allocated))
 }
 
 /// Returns the resources that the pod's spec defines.
@@ -357,14 +361,14 @@ fn same(a: &Resources, b: &Resources) -> bool {
 }
 
 /// Returns the pod with these resources in place of those in its spec.
-pub fn with(pod: &Arc<Pod>, resources: &Resources) -> Arc<Pod> {
+pub fn with_resources(pod: &Arc<Pod>, resources: &Resources) -> Arc<Pod> {
     match replaced(pod, resources) {
         Cow::Borrowed(_) => pod.clone(),
         Cow::Owned(pod) => Arc::new(pod),
     }
 }
 
-/// Returns the pod with these resources, as [`with`] does, for a pod that is not in an `Arc`.
+/// Returns the pod with these resources, as [`with_resources`] does, for a pod that is not in an `Arc`.
 pub fn replaced<'a>(pod: &'a Pod, resources: &Resources) -> Cow<'a, Pod> {
     if same(&defined(pod), resources) {
         return Cow::Borrowed(pod);

@@ -42,7 +42,7 @@ pub fn reset(server: &Path, accepts_loss: bool) -> Result<PathBuf> {
     let current = StoppedMember::open_accepting_loss(&store)?;
     let (own, formers) = (current.own(), formers(&current)?);
     rejoin::cancel(server)?;
-    found(current, own, &formers, 0, Vec::new())?;
+    init_new_cluster(current, own, &formers, 0, Vec::new())?;
     Ok(aside)
 }
 
@@ -70,7 +70,7 @@ pub fn adopt_restored(server: &Path, own: Member) -> Result<()> {
         original.map(Former::peer_urls),
     )?;
     let puts = Vec::from_iter(settings.map(|value| (settings::KEY, value)));
-    found(restored, own, &formers, 0, puts)
+    init_new_cluster(restored, own, &formers, 0, puts)
 }
 
 /// Fails if a process responds at this stopped master's peer address, because it may be the machine that this one was cloned from. A reset
@@ -254,7 +254,7 @@ impl Restore {
             let record = held.and_then(|held| settings::carried_over(&held, stored).ok());
             puts.extend(record.map(|value| (settings::KEY, value)));
         }
-        found(restored, current.own(), &all, current.revision(), puts)
+        init_new_cluster(restored, current.own(), &all, current.revision(), puts)
     }
 }
 
@@ -291,7 +291,7 @@ fn formers(member: &StoppedMember) -> Result<Vec<Former>> {
     Ok([own].into_iter().chain(before).map(former).collect())
 }
 
-fn found(
+fn init_new_cluster(
     member: StoppedMember,
     own: Member,
     formers: &[Former],

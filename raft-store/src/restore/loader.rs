@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{NewIds, RestoreError, RestoreOptions, build_aside, found};
+use super::{NewIds, RestoreError, RestoreOptions, build_aside, init_new_cluster};
 use crate::data_dir::DataDir;
 use crate::engine::Engine;
 use crate::mvcc::apply::{Mvcc, number};
@@ -134,7 +134,7 @@ impl Loader {
         ids: &NewIds,
     ) -> Result<(), RestoreError> {
         self.commit()?;
-        found(&self.engine, writes, applied, &self.data_dir, options, ids)
+        init_new_cluster(&self.engine, writes, applied, &self.data_dir, options, ids)
     }
 
     fn commit(&mut self) -> Result<(), RestoreError> {

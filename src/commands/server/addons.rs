@@ -6,12 +6,12 @@ use control_plane::ControlPlane;
 use futures::FutureExt;
 use raft_store::Store;
 
-use super::{Identified, Lifetime, leadership};
+use super::{Lifetime, ResolvedConfig, leadership};
 use crate::cli::ServerArgs;
 
 pub(super) fn start(
     args: &ServerArgs,
-    identified: &Identified,
+    resolved: &ResolvedConfig,
     store: &Store,
     control_plane: &ControlPlane,
     lifetime: &Lifetime,
@@ -27,13 +27,13 @@ pub(super) fn start(
     let config = addons::Config {
         folder: args.data_dir.join("server/manifests"),
         bundled: args.bundled_manifests(),
-        name: identified.node_name.clone(),
+        name: resolved.node_name.clone(),
         cluster_id: store.status().cluster_id,
         masters: Box::new(move || names(store.clone()).boxed()),
         leadership,
         helm: (!args.addons.disable_helm_controller).then_some(helm),
         backend: control_plane.backend(),
-        health: identified.health.clone(),
+        health: resolved.health.clone(),
     };
     lifetime
         .tasks

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use health::Health;
 
-use super::Identified;
+use super::ResolvedConfig;
 use crate::cli::ServerArgs;
 
 /// Waits until the master can listen on the addresses that it needs, and returns its advertise address.
@@ -21,12 +21,12 @@ pub(super) async fn wait(args: &ServerArgs, health: &Health) -> IpAddr {
 }
 
 /// Returns when the machine has another address in place of the advertised one.
-pub(super) async fn changed(args: &ServerArgs, identified: &Identified) {
+pub(super) async fn changed(args: &ServerArgs, resolved: &ResolvedConfig) {
     if fixed(args).is_some() {
         return std::future::pending().await;
     }
     let interface = args.agent.network_interface.clone();
-    machine::address_changed(identified.advertise_address, interface, &identified.health).await;
+    machine::address_changed(resolved.advertise_address, interface, &resolved.health).await;
 }
 
 /// Returns the address on which the API listens. `0.0.0.0` would not cover an IPv6 advertise address.

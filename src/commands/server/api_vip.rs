@@ -13,7 +13,7 @@ use raft_store::Store;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::Identified;
+use super::ResolvedConfig;
 use crate::cli::ServerArgs;
 
 const FIX: &str = "fix the cause on this master; until then it hands leadership, and with it the address, to another";
@@ -92,22 +92,20 @@ struct Holder {
 /// address before it ends after `stop`.
 pub(super) fn start(
     args: &ServerArgs,
-    identified: &Identified,
+    resolved: &ResolvedConfig,
     settings: settings::Current,
     store: Store,
     pki: Pki,
     stop: CancellationToken,
 ) -> JoinHandle<()> {
     let holder = Arc::new(Holder {
-        master: Master::new(args, identified.advertise_address),
+        master: Master::new(args, resolved.advertise_address),
         store,
         pki,
-        check: identified.health.check("api-vip", FIX),
+        check: resolved.health.check("api-vip", FIX),
         stop: stop.clone(),
     });
-    let task = identified
-        .health
-        .check("api-vip-task", api_server::TASK_FIX);
+    let task = resolved.health.check("api-vip-task", api_server::TASK_FIX);
     tokio::spawn(task.supervise(stop, move || holder.clone().run(settings.clone())))
 }
 

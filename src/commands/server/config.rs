@@ -7,7 +7,7 @@ use masters::kubernetes_version::Follower;
 use masters::{fence_of_term, settings};
 use tokio::sync::watch;
 
-use super::{Identified, address};
+use super::{ResolvedConfig, address};
 use crate::cli::security::Security;
 use crate::cli::{Component, ServerArgs};
 
@@ -15,13 +15,13 @@ use crate::cli::{Component, ServerArgs};
 /// under the features that this machine last knew.
 pub(super) fn adopt_features(
     args: &ServerArgs,
-    identified: &Identified,
+    resolved: &ResolvedConfig,
     features: Features,
 ) -> Result<Security> {
     tracing::info!("the cluster has Kubernetes {features}");
     args.kubernetes.warn_about_gates(features.version());
     if features == features::current() {
-        return Ok(identified.security.clone());
+        return Ok(resolved.security.clone());
     }
     features::set(features);
     Security::load(args)
@@ -30,15 +30,15 @@ pub(super) fn adopt_features(
 /// Builds the task that restarts this master when the cluster's features change. Call it after [`adopt_features`].
 pub(super) fn follower(
     store: &raft_store::Store,
-    identified: &Identified,
+    resolved: &ResolvedConfig,
     settings: &settings::Current,
     living: &LivingMasters,
 ) -> Follower {
-    let check = identified.health.check("kubernetes-version", "");
-    let admission = &identified.security.options.admission;
+    let check = resolved.health.check("kubernetes-version", "");
+    let admission = &resolved.security.options.admission;
     Follower {
         store: store.clone(),
-        name: identified.node_name.clone(),
+        name: resolved.node_name.clone(),
         running: features::current(),
         has_admission_manifests: admission.manifest_hashes().is_some(),
         current: settings.clone(),
@@ -67,14 +67,14 @@ pub(super) fn leadership(store: &raft_store::Store) -> Leadership {
 
 pub(super) fn control_plane_config(
     args: &ServerArgs,
-    identified: &Identified,
+    resolved: &ResolvedConfig,
     security: &Security,
     settings: &settings::Current,
     store_cluster_id: u64,
 ) -> ControlPlaneConfig {
     ControlPlaneConfig {
         directory: args.data_dir.join("server"),
-        listen: address::listen(args, identified.advertise_address),
+        listen: address::listen(args, resolved.advertise_address),
         test: None,
         component_ports: args.metrics.ports(),
         own_ports: vec![
@@ -84,8 +84,8 @@ pub(super) fn control_plane_config(
             args.agent.cadvisor_port,
             args.agent.kubelet.read_only_port,
         ],
-        advertise_address: identified.advertise_address,
-        node_name: identified.node_name.clone(),
+        advertise_address: resolved.advertise_address,
+        node_name: resolved.node_name.clone(),
         settings: settings.clone(),
         tls_sans: args.tls_san.clone(),
         audit: security.audit.clone(),
@@ -109,6 +109,6 @@ pub(super) fn control_plane_config(
         version: features::current().version().git_version(),
         store_cluster_id,
         isolation: masters::copy::isolation(args.data_dir.join("server")),
-        health: identified.health.clone(),
+        health: resolved.health.clone(),
     }
 }

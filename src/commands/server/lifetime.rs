@@ -4,7 +4,7 @@ use machine::process;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::{Identified, Opened, keep_certificates, own_node};
+use super::{Opened, ResolvedConfig, keep_certificates, own_node};
 use crate::cli::ServerArgs;
 
 /// The tasks that must end before the store is closed, however far a start got. A thread that still held the store would otherwise tear it
@@ -18,10 +18,10 @@ pub(super) struct Lifetime {
 
 impl Lifetime {
     /// Starts the master's tasks that do not need a quorum.
-    pub(super) fn begin(args: &ServerArgs, identified: &Identified, opened: &Opened) -> Lifetime {
+    pub(super) fn begin(args: &ServerArgs, resolved: &ResolvedConfig, opened: &Opened) -> Lifetime {
         let mut lifetime = Lifetime::default();
-        keep_certificates(opened.pki.clone(), identified.health.clone(), &lifetime);
-        lifetime.early_agent = own_node::start_before_quorum(args, identified, opened, &lifetime);
+        keep_certificates(opened.pki.clone(), resolved.health.clone(), &lifetime);
+        lifetime.early_agent = own_node::start_before_quorum(args, resolved, opened, &lifetime);
         lifetime
     }
 

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::{Identified, Lifetime, Opened, address};
+use super::{Lifetime, Opened, ResolvedConfig, address};
 use crate::cli::ServerArgs;
 
 /// An agent that was started before its master had a quorum.
@@ -26,7 +26,7 @@ pub(super) struct EarlyAgent {
 /// Starts the agent of a master that has `--offline-start`, and has stored its pods in an earlier run.
 pub(super) fn start_before_quorum(
     args: &ServerArgs,
-    identified: &Identified,
+    resolved: &ResolvedConfig,
     opened: &Opened,
     lifetime: &Lifetime,
 ) -> Option<EarlyAgent> {
@@ -35,12 +35,12 @@ pub(super) fn start_before_quorum(
         return None;
     }
     let (settings, current) = watch::channel(opened.settings.clone());
-    let server = address::local(args, identified.advertise_address);
-    let config = config(args, identified, &current, server, &opened.pki)
+    let server = address::local(args, resolved.advertise_address);
+    let config = config(args, resolved, &current, server, &opened.pki)
         .inspect_err(|error| tracing::warn!("the node waits for a quorum: {error:#}"))
         .ok()?;
     let shutdown = config.shutdown.clone();
-    let agent = spawn(args, identified, config, &lifetime.shutdown);
+    let agent = spawn(args, resolved, config, &lifetime.shutdown);
     lifetime.tasks.spawn(agent);
     Some(EarlyAgent { shutdown, settings })
 }
@@ -48,7 +48,7 @@ pub(super) fn start_before_quorum(
 /// Starts the master's node agent. Returns `None` with `--disable-agent`, or if the agent is already running.
 pub(super) fn start(
     args: &ServerArgs,
-    identified: &Identified,
+    resolved: &ResolvedConfig,
     settings: &Current,
     control_plane: &ControlPlane,
     pki: &Pki,
@@ -68,9 +68,9 @@ pub(super) fn start(
         return Ok(None);
     }
     let server = control_plane.local_address();
-    let mut config = config(args, identified, settings, server, pki)?;
+    let mut config = config(args, resolved, settings, server, pki)?;
     config.shutdown = shutdown;
-    Ok(Some(spawn(args, identified, config, &stop)))
+    Ok(Some(spawn(args, resolved, config, &stop)))
 }
 
 /// Forwards changes of the cluster's settings to the agent. Unchanged settings are not sent, because each change restarts the agent.
@@ -85,11 +85,11 @@ async fn forward(mut from: Current, to: watch::Sender<ClusterSettings>) {
 /// Runs the agent until `stop` is cancelled, and restarts it whenever it fails.
 fn spawn(
     args: &ServerArgs,
-    identified: &Identified,
+    resolved: &ResolvedConfig,
     config: AgentConfig,
     stop: &CancellationToken,
 ) -> JoinHandle<()> {
-    let check = identified.health.check(
+    let check = resolved.health.check(
         "node-agent",
         "fix the cause (`xebec check` may show it); the agent restarts automatically, and the API is not affected",
     );
@@ -109,17 +109,17 @@ fn spawn(
 
 fn config(
     args: &ServerArgs,
-    identified: &Identified,
+    resolved: &ResolvedConfig,
     settings: &Current,
     server: SocketAddr,
     pki: &Pki,
 ) -> Result<AgentConfig> {
     let addresses = [
-        vec![identified.node_ip],
+        vec![resolved.node_ip],
         args.agent.further_ips(args.node_ip.as_ref()),
     ]
     .concat();
-    let node = pki.node_identity(&identified.node_name, &addresses)?;
+    let node = pki.node_identity(&resolved.node_name, &addresses)?;
     // Files, so that renewed certificates are used without a restart.
     let identity = |files: &pki::KeyPairFiles| Identity {
         cert: Pem::Path(files.certificate.clone()),
@@ -130,8 +130,8 @@ fn config(
         Pem::Path(node.ca.clone()),
         identity(&node.client),
         identity(&node.serving),
-        identified.node_name.clone(),
-        identified.node_ip,
+        resolved.node_name.clone(),
+        resolved.node_ip,
         args.data_dir.join("agent"),
     );
     args.agent.configure(&mut config);
@@ -139,6 +139,6 @@ fn config(
         config.node_ips.clone_from(&addresses.0);
     }
     config.settings = Some(settings.clone());
-    config.health = identified.node_health.clone();
+    config.health = resolved.node_health.clone();
     Ok(config)
 }

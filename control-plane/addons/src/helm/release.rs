@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 
 use super::error::ChartError;
 use super::write;
-use crate::held::Reason;
 use crate::manifest::{self, MAX_BYTES};
 use crate::objects::{Api, ObjectId};
 use crate::prune::Pruner;
+use crate::prune_exemptions::Reason;
 
 /// The annotation whose value `keep` stops Helm from deleting an object. An upgrade reads it from the live object, and `helm uninstall`
 /// from the manifest.

@@ -16,7 +16,7 @@ use super::manage::awaits_successor;
 use super::pods::is_failed;
 use super::{JobController, Sync, metrics, policy, resource_version};
 use crate::error::{Error, Outcome};
-use crate::support::{Meta, count, join_in_turns, nonzero, phase};
+use crate::support::{Meta, count, join_all_fairly, nonzero, phase};
 
 /// The maximum number of pods that are accounted for at once, so that their UIDs stay below 20 KB.
 const MAX_UNCOUNTED: usize = 500;
@@ -63,7 +63,7 @@ impl JobController {
         tracked: &mut BTreeSet<String>,
     ) -> Option<Error> {
         let results =
-            join_in_turns(pods.iter().map(|pod| self.remove_finalizer(pod)).collect()).await;
+            join_all_fairly(pods.iter().map(|pod| self.remove_finalizer(pod)).collect()).await;
         let mut failure = None;
         for (result, pod) in results.into_iter().zip(pods) {
             match result {

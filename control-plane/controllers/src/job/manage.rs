@@ -18,7 +18,7 @@ use super::policy::only_replace_failed;
 use super::{JobController, Sync, TRACKING};
 use crate::error::Error;
 use crate::support::{
-    BURST_REPLICAS, Meta, count, is_namespace_terminating, is_ready, join_in_turns,
+    BURST_REPLICAS, Meta, count, is_namespace_terminating, is_ready, join_all_fairly,
     owner_reference, pod_from_template, slow_start,
 };
 
@@ -96,7 +96,7 @@ impl JobController {
     async fn remove(&self, key: &ObjectKey, sync: &mut Sync, pods: &[Arc<Pod>]) -> Option<Error> {
         self.expectations
             .expect_deletions(key, pods.iter().map(|p| p.uid().to_owned()));
-        let results = join_in_turns(
+        let results = join_all_fairly(
             pods.iter()
                 .map(|pod| async {
                     if pod.has_finalizer(TRACKING) {
@@ -137,7 +137,7 @@ impl JobController {
 
     /// Deletes the active pods of a job that has ended. Returns how many are now terminating.
     pub(super) async fn delete_active(&self, sync: &mut Sync) -> (i32, Option<Error>) {
-        let results = join_in_turns(
+        let results = join_all_fairly(
             sync.active
                 .iter()
                 .map(|pod| async {

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::Meta;
 use crate::context::Context;
-use crate::support::join_in_turns;
+use crate::support::join_all_fairly;
 
 /// The maximum number of pods that are created or deleted in one reconciliation of one owner.
 pub(crate) const BURST_REPLICAS: usize = 500;
@@ -104,7 +104,7 @@ where
 {
     let (mut successes, mut batch) = (0, FIRST_BATCH.min(count));
     while batch > 0 {
-        let results = join_in_turns((successes..successes + batch).map(&create).collect()).await;
+        let results = join_all_fairly((successes..successes + batch).map(&create).collect()).await;
         successes += results.iter().filter(|result| result.is_ok()).count();
         if let Some(failure) = results.into_iter().find_map(Result::err) {
             return (successes, Some(failure));

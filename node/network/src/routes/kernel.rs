@@ -248,7 +248,7 @@ impl Reconciler<'_> {
 }
 
 /// Loads the rules and makes the tunnel device that the backend cannot do without, in the caller's network namespace.
-pub(crate) async fn trial(config: &RoutesConfig) -> Result<(), NetworkError> {
+pub(crate) async fn check_support(config: &RoutesConfig) -> Result<(), NetworkError> {
     let (handle, mut observed) = (connect()?, Observed::default());
     nft::apply(rules::TABLE, &rules::render(config)).await?;
     let (own, mtu) = (&config.cluster_cidrs, super::plan::MIN_IPV6_MTU);

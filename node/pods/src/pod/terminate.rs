@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff;
 use node_core::spec;
 use node_core::termination::Termination;
-use node_resources::allocation::with;
+use node_resources::allocation::with_resources;
 
 use super::Desired;
 use super::kill::failure;
@@ -30,7 +30,7 @@ fn kill_message(errors: &[String]) -> String {
 impl Worker {
     /// Terminates a deleted pod, and finally deletes its object in the API.
     pub(super) async fn terminate(&mut self, desired: &Desired) -> Next {
-        let pod = &with(
+        let pod = &with_resources(
             &desired.pod,
             &self.deps.allocations.allocate(&desired.pod).0.allocated,
         );

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Container as Spec, Pod, PodCondition};
 use k8s_openapi::jiff;
 use node_core::requirements::pod_resources;
 use node_core::{labels, spec};
-use node_resources::allocation::{POD_LEVEL, inherited_key, pod_level, with};
+use node_resources::allocation::{POD_LEVEL, inherited_key, pod_level, with_resources};
 
 use super::super::worker::Worker;
 use super::{
@@ -39,7 +39,7 @@ impl Worker {
                 self.deps.recorder.warning(pod, None, reason, message);
             }
         }
-        let pod = with(pod, &allocation.allocated);
+        let pod = with_resources(pod, &allocation.allocated);
         if let Some(generation) = allocation.resizing
             && self.observed.resize.in_progress != Some(generation)
         {
@@ -133,7 +133,7 @@ impl Worker {
     }
 
     async fn try_resize(&self, pod: &Arc<Pod>) -> Result<(), ResizeError> {
-        let before = pod_resources(&with(pod, &self.observed.resize.actuated));
+        let before = pod_resources(&with_resources(pod, &self.observed.resize.actuated));
         let after = pod_resources(pod);
         let mut changes = outdated(pod, &self.observed);
         let containers_are_done = changes.is_empty();

@@ -10,7 +10,7 @@ use crate::error::NetworkError;
 use crate::services::{ServiceInfo, ServiceState, SliceInfo};
 
 /// Loads sample Service rules to check that the machine supports them. This changes the caller's network namespace.
-pub(crate) async fn trial(config: &Config) -> Result<(), NetworkError> {
+pub(crate) async fn check_support(config: &Config) -> Result<(), NetworkError> {
     for config in ProxyConfig::of(config).await {
         let plan = Plan::new(
             &examples(&config),

@@ -5,16 +5,16 @@ use tokio::sync::Mutex;
 
 /// Runs the calls concurrently, but lets all other tasks run before each one starts. A call does the API server's work in the calling
 /// task, so with `join_all` alone every step of another controller would wait for all of them.
-pub(crate) async fn join_in_turns<F: Future>(calls: Vec<F>) -> Vec<F::Output> {
+pub(crate) async fn join_all_fairly<F: Future>(calls: Vec<F>) -> Vec<F::Output> {
     let turn = Mutex::new(());
     let mut waiting = Vec::new();
     for call in calls {
-        waiting.push(in_turn(&turn, call));
+        waiting.push(yield_then_call(&turn, call));
     }
     join_all(waiting).await
 }
 
-async fn in_turn<F: Future>(turn: &Mutex<()>, call: F) -> F::Output {
+async fn yield_then_call<F: Future>(turn: &Mutex<()>, call: F) -> F::Output {
     let held = turn.lock().await;
     tokio::task::yield_now().await;
     drop(held);
@@ -37,7 +37,7 @@ mod tests {
             }
         });
         let all_started = tokio::sync::Barrier::new(40);
-        let seen = join_in_turns(
+        let seen = join_all_fairly(
             (0..40)
                 .map(|_| async {
                     let steps = STEPS.load(Ordering::Relaxed);

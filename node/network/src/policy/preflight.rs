@@ -16,7 +16,7 @@ use crate::error::NetworkError;
 use crate::kernel::nft;
 
 /// Loads sample NetworkPolicy rules to check that the machine supports them. This changes the caller's network namespace.
-pub(crate) async fn trial(config: &Config) -> Result<(), NetworkError> {
+pub(crate) async fn check_support(config: &Config) -> Result<(), NetworkError> {
     let peers = json!([{"podSelector": {}}, {"ipBlock": {"cidr": "0.0.0.0/0", "except": ["192.0.2.0/24"]}}]);
     let ports = json!([{"port": "web"}, {"port": 80, "endPort": 90}, {"protocol": "UDP"}]);
     let spec = json!({"ingress": [{"from": peers, "ports": ports}], "egress": [{"to": peers, "ports": ports}]});
