@@ -27,7 +27,7 @@ const UID_LENGTH: usize = 36;
 
 /// Saves the cluster DNS addresses, which [`halt`] cannot find out by itself.
 pub(crate) fn save_dns_address(config: &AgentConfig) {
-    // One of each family, and a file for each: version 0.2 reads the first.
+    // One of each family, and a file for each.
     let mut files = DNS_ADDRESSES.iter().zip(&config.cluster_dns);
     if let Err(error) = files.try_for_each(|(file, address)| {
         std::fs::write(config.data_dir.join(file), address.to_string())

@@ -49,7 +49,7 @@ impl Default for LocalNode {
     }
 }
 
-/// The format of `node.json`. Version 0.2 writes and reads only `podCidr`.
+/// The format of `node.json`. A file that version 0.2 wrote has only `podCidr`.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Stored {

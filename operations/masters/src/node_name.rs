@@ -5,8 +5,7 @@ use http::HeaderMap;
 use k8s_openapi::api::core::v1::Node;
 use raft_store::{KeyRange, RangeRequest, Store};
 
-/// The HTTP header that holds the node key of a joining master that runs a node. The key is not in the body, because masters of version 0.2
-/// reject unknown fields.
+/// The HTTP header that holds the node key of a joining master that runs a node.
 pub const HEADER: &str = "xebec-node-key";
 
 pub async fn check(store: &Store, name: &str, headers: &HeaderMap) -> Result<(), Status> {

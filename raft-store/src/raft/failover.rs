@@ -175,7 +175,7 @@ impl Failover {
         let request = VoteRequest {
             vote: Vote::new(lost.leader_id.term + 1, me),
             last_log_id,
-            // Raft ignores this in a pre-vote, and so does version 0.2.
+            // Raft ignores this in a pre-vote.
             leadership_transfer: true,
         };
         let body = Bytes::from(serde_json::to_vec(&request).expect("a request is JSON"));

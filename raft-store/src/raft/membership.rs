@@ -22,7 +22,7 @@ pub enum Change {
         peer_urls: Vec<String>,
         is_learner: bool,
     },
-    /// Adds a witness. A leader of version 0.2 rejects this change as malformed.
+    /// Adds a witness.
     AddWitness {
         id: u64,
         peer_urls: Vec<String>,

@@ -48,7 +48,7 @@ pub struct MemberInfo {
     /// recreated has a different one.
     #[serde(default)]
     pub incarnation: u64,
-    /// Whether the member is a witness, which votes but transfers leadership away. Version 0.2 reads it as an ordinary voter.
+    /// Whether the member is a witness, which votes but transfers leadership away.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_witness: bool,
 }

@@ -116,8 +116,8 @@ impl DiskMonitor {
             .await;
     }
 
-    /// Sends this member's disk notice to the other voters. It travels in a call that version 0.2 accepts without reading it, because an
-    /// unknown call would close the connection.
+    /// Sends this member's disk notice to the other voters. The peer protocol has no call of its own for it, and an unknown call would
+    /// close the connection.
     async fn notify_peers(&self, notice: DiskNotice, low_disk: &mut LowDisk) {
         let body = Bytes::from(serde_json::to_vec(&notice).expect("it is JSON"));
         let calls = low_disk.responded.iter_mut().map(|(id, responded)| {

@@ -61,7 +61,7 @@ impl Reservations {
         match (node.and_then(|node| node.annotation(KEY)), requester.key) {
             (Some(owner), Some(key)) if owner == key => return Decision::Approve,
             (Some(_), Some(_)) => return Decision::Deny,
-            // An agent that was rolled back to 0.2 renews without its key.
+            // A renewal needs no node key: the node's current certificate proves its name.
             _ if requester.renews => return Decision::Approve,
             (Some(_), None) => return Decision::Deny,
             (None, _) if node.is_some_and(is_ready_node) => return Decision::Deny,

@@ -70,7 +70,6 @@ async fn watch_config_map(api: Api<ConfigMap>, seen: impl Fn(Option<ConfigMap>))
             }
             Ok(watcher::Event::Apply(found)) => seen(Some(found)),
             Ok(watcher::Event::Delete(_)) => seen(None),
-            // A master of version 0.2 refuses it for as long as it is not upgraded.
             Err(_) if failing => {}
             Err(error) => {
                 tracing::warn!(%error, "failed to watch the ConfigMap {NAME}; retrying");

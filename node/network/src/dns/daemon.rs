@@ -74,7 +74,7 @@ async fn serve(cluster_domain: &str) -> Result<(), DnsError> {
         while let Some(update) = next().await {
             server.update(update);
         }
-        // Version 0.2 does not know this process: its `xebec halt` only removes the address.
+        // The agent has ended. The process goes on serving for as long as the node has the DNS address.
         while probe::connect(address).is_ok() {
             tokio::time::sleep(ORPHAN_PERIOD).await;
         }

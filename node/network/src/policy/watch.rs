@@ -22,7 +22,7 @@ pub(crate) enum Event {
     Changes(Vec<Update>),
     /// The nodes' additional source addresses, from the watch of Nodes.
     Nodes(crate::routes::NodeAliases),
-    /// The master is of a version that does not serve policies.
+    /// The master has no route for policies.
     Unsupported,
     /// The stream failed, so the known state may be stale until the next snapshot.
     Failed(WatchError),
@@ -133,16 +133,8 @@ async fn connect(client: &kube::Client) -> Result<Option<Connection>, WatchError
             partial: Some(State::default()),
         })),
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
-        // Authorization comes before routing, and an old master's roles do not have the path.
-        Err(kube::Error::Api(status)) if status.code == 403 && is_old(client).await => Ok(None),
         Err(error) => Err(Box::new(error).into()),
     }
-}
-
-async fn is_old(client: &kube::Client) -> bool {
-    let version = client.apiserver_version().await;
-    let old = ["+xebec.0.1.", "+xebec.0.2."];
-    version.is_ok_and(|version| old.iter().any(|old| version.git_version.contains(old)))
 }
 
 #[cfg(test)]
@@ -156,20 +148,11 @@ mod tests {
 
     const NAMESPACE: &str = r#"{"update":{"namespace":{"name":"a"}}}"#;
 
-    /// A master of `version` that gives these responses in turn.
-    fn master(version: &'static str, responses: Vec<(u16, String)>) -> BoxStream<'static, Event> {
+    /// A master that gives these responses in turn.
+    fn master(responses: Vec<(u16, String)>) -> BoxStream<'static, Event> {
         let mut responses = responses.into_iter();
-        let service = tower::service_fn(move |request: http::Request<Body>| {
-            let (code, body) = match request.uri().path() {
-                PATH => responses.next().unwrap(),
-                _ => {
-                    let info = k8s_openapi::apimachinery::pkg::version::Info {
-                        git_version: format!("v1.36.0+xebec.{version}"),
-                        ..Default::default()
-                    };
-                    (200, json!(info).to_string())
-                }
-            };
+        let service = tower::service_fn(move |_: http::Request<Body>| {
+            let (code, body) = responses.next().unwrap();
             let response = http::Response::builder().status(code);
             let response = response.body(Body::from(body.into_bytes())).unwrap();
             std::future::ready(Ok::<_, Infallible>(response))
@@ -178,22 +161,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_an_old_master_is_treated_as_not_supporting_policies() {
-        let table = [
-            ("0.2.0", 404, true),
-            ("0.2.0", 403, true),
-            ("0.2.0", 503, false),
-            ("0.3.0", 403, false),
-            ("0.20.0", 403, false),
-        ];
-        for (version, code, is_old) in table {
+    async fn only_a_missing_route_means_that_the_master_does_not_support_policies() {
+        for (code, is_missing) in [(404, true), (403, false), (503, false)] {
             let status = json!({"kind": "Status", "status": "Failure", "code": code});
-            let event = master(version, vec![(code, status.to_string())])
-                .next()
-                .await;
+            let event = master(vec![(code, status.to_string())]).next().await;
             match event.unwrap() {
-                Event::Unsupported => assert!(is_old, "{version} {code}"),
-                Event::Failed(_) => assert!(!is_old, "{version} {code}"),
+                Event::Unsupported => assert!(is_missing, "{code}"),
+                Event::Failed(_) => assert!(!is_missing, "{code}"),
                 other => panic!("{other:?}"),
             }
         }
@@ -203,7 +177,7 @@ mod tests {
     async fn incomplete_snapshot_is_discarded() {
         let cut = format!("\"snapshot\"\n{NAMESPACE}\n");
         let whole = format!("\"snapshot\"\n\"synced\"\n\"heartbeat\"\n{NAMESPACE}\n");
-        let mut events = master("0.3.0", vec![(200, cut), (200, whole)]);
+        let mut events = master(vec![(200, cut), (200, whole)]);
         let first = events.next().await.unwrap();
         assert!(matches!(first, Event::Snapshot(state) if state == State::default()));
         let second = events.next().await.unwrap();

@@ -18,8 +18,7 @@ use tokio::sync::watch;
 use super::publish::{Annotations, Published};
 use crate::config::dns_source;
 
-/// A node's pod CIDRs and addresses. `pod_cidr` and `address` are IPv4 if the node has IPv4, because version 0.2 reads these two from the
-/// checkpoint.
+/// A node's pod CIDRs and addresses. `pod_cidr` and `address` are IPv4 if the node has IPv4, as in the checkpoints of all releases.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeNetwork {
     #[serde(with = "crate::as_text::one")]

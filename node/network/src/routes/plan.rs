@@ -405,10 +405,10 @@ fn peer(
         .iter()
         .filter(|cidr| peer.next_hop(**cidr).is_some())
         .count();
-    // An agent of 0.2 has a tunnel only for nodes behind a router, whatever the backend.
-    let is_old = node.annotations.backend.is_none();
+    // A node that has not published its backend may have no tunnel.
+    let is_backend_unknown = node.annotations.backend.is_none();
     let is_direct = near > 0
-        && (is_old
+        && (is_backend_unknown
             || backend == Backend::Routes
             || (backend == Backend::Auto && near == peer.pod_cidrs.len()));
     let direct = routed.iter().find(is_near).filter(|_| is_direct);

@@ -37,7 +37,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Annotations {
-    /// The node's network backend. An agent of version 0.2 does not publish it.
+    /// The node's network backend, or `None` until its agent has published it.
     pub(super) backend: Option<String>,
     pub(super) answers_probes: bool,
     /// The addresses of the node's `--network-interface`.

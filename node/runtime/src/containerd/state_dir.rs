@@ -2,8 +2,8 @@
 //! the users of a user namespace can reach their root filesystems.
 //!
 //! Up to 0.2.0 it was `containerd/state` in the agent's directory. Containers that were started there keep containerd there, and
-//! afterwards that path is a bind mount of the new one, so that 0.2.0 finds the running containers after a rollback. A symbolic
-//! link would dangle after a reboot, and 0.2.0 would not start.
+//! afterwards that path is a bind mount of the new one, through which `xebec halt` finds the shims' sockets. A symbolic link would
+//! dangle after a reboot.
 
 use std::fs::Permissions;
 use std::io;
@@ -57,7 +57,7 @@ pub(super) fn prepare(paths: &Paths) -> Result<&Path, ContainerdError> {
             .map_err(ContainerdError::file("cannot create", dir))?;
     }
     if let Err(error) = expose_at_legacy_path(state, former) {
-        tracing::warn!(%error, "a rollback to 0.2.0 would not find the running containers");
+        tracing::warn!(%error, "failed to mount containerd's state in the agent's directory");
     }
     Ok(state)
 }

@@ -1,8 +1,8 @@
 //! Fencing notices on the store's peer port. They use the same mutual TLS as the peer protocol, and are distinguished from it by their
 //! first bytes.
 //!
-//! A notice is `MAGIC | length (u16) | signed notice`, and its response is one byte. A member of version 0.2 reads the magic as the length
-//! of an oversized frame, and closes the connection.
+//! A notice is `MAGIC | length (u16) | signed notice`, and its response is one byte. No frame of the peer protocol begins like
+//! a notice, because the magic would be the length of an oversized frame.
 
 use std::io;
 use std::path::PathBuf;
