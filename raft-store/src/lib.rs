@@ -72,12 +72,12 @@ mod threads;
 mod types;
 mod watch;
 
+pub use self::health::{Health, MemberHealth, Repair};
 pub use config::{Bootstrap, Config, OpenError, Options};
 pub use data_dir::cluster_id_in;
 pub use descriptors::wait_for_descriptor;
 pub use disk::{DiskStatus, release_reserve_for_start};
 pub use error::{Code, Error, WatchError};
-pub use health::{Health, MemberHealth, Repair};
 pub use metrics::Metrics;
 pub use mvcc::auth::AuthRows;
 pub use peer::{PeerListener, PeerNetwork, PeerStream, PeerTls, Tcp};

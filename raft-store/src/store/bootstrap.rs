@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use health::Backoff;
 use rand::Rng;
 use sha2::{Digest, Sha256};
 
@@ -190,13 +191,12 @@ async fn joined(
     let mut advertised = config.peer_urls.clone();
     advertised.sort();
     let urls = others(config, members);
-    let mut delay = Duration::from_millis(200);
+    let mut backoff = Backoff::new(Duration::from_millis(200), ASK_TIMEOUT);
     let mut seen = Vec::new();
     for attempt in 0..ASK_ATTEMPTS {
         if attempt > 0 {
             // The cluster may be electing, or not all of its members may know of this one yet.
-            tokio::time::sleep(delay).await;
-            delay *= 2;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
         seen = ask_all(network, &urls).await;
         for introduction in &seen {

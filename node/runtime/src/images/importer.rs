@@ -9,6 +9,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use health::Backoff;
 use tokio::time::Instant;
 
 use super::layers::Layers;
@@ -37,7 +38,7 @@ const IMPORT_INGESTS: &str = "tar-";
 /// The last import of an archive, which failed.
 struct Failure {
     stamp: Stamp,
-    delay: Duration,
+    backoffs: Backoffs,
     retry_at: Instant,
     error: ImageError,
 }
@@ -107,7 +108,7 @@ impl Importer {
             {
                 continue;
             }
-            let last_delay = failure.map(|f| f.delay);
+            let mut backoffs = failure.map_or_else(Backoffs::default, |f| f.backoffs);
             match self.import_file(&name, &path).await {
                 Ok(images) => {
                     layers.sync().await;
@@ -120,12 +121,12 @@ impl Importer {
                     tracing::info!(archive = %path.display(), ?images, "imported");
                 }
                 Err(error) => {
-                    let delay = retry_delay(last_delay, &error.to_string());
+                    let delay = backoffs.next_delay(&error.to_string());
                     tracing::warn!(archive = %path.display(), %error, retry_in = ?delay, "failed to import an image archive");
                     let retry_at = Instant::now() + delay;
                     let failure = Failure {
                         stamp,
-                        delay,
+                        backoffs,
                         retry_at,
                         error,
                     };
@@ -253,15 +254,32 @@ fn by_digest(name: &str, digest: &str) -> Option<String> {
     (!name.contains('@') && !tag.contains('/')).then(|| format!("{repository}@{digest}"))
 }
 
-fn retry_delay(last: Option<Duration>, error: &str) -> Duration {
-    let error = error.to_lowercase();
-    let of_the_node = ["no space left", "unavailable", "dial", "cannot run"];
-    let longest = if of_the_node.iter().any(|cause| error.contains(cause)) {
-        MAX_RETRY_DELAY
-    } else {
-        MAX_DAMAGED_RETRY_DELAY
-    };
-    last.map_or(FIRST_RETRY, |last| (last * 2).min(longest))
+/// The backoffs of one archive, by the cause of the failure.
+#[derive(Clone, Copy)]
+struct Backoffs {
+    node: Backoff,
+    damage: Backoff,
+}
+
+impl Default for Backoffs {
+    fn default() -> Self {
+        Self {
+            node: Backoff::new(FIRST_RETRY, MAX_RETRY_DELAY),
+            damage: Backoff::new(FIRST_RETRY, MAX_DAMAGED_RETRY_DELAY),
+        }
+    }
+}
+
+impl Backoffs {
+    fn next_delay(&mut self, error: &str) -> Duration {
+        let error = error.to_lowercase();
+        let of_the_node = ["no space left", "unavailable", "dial", "cannot run"];
+        if of_the_node.iter().any(|cause| error.contains(cause)) {
+            self.node.next_delay()
+        } else {
+            self.damage.next_delay()
+        }
+    }
 }
 
 fn archive_names(dir: &Path) -> Vec<String> {
@@ -313,15 +331,16 @@ mod tests {
 
     #[test]
     fn only_damaged_archives_get_a_long_retry_backoff() {
-        for (last, error, expected) in [
-            (None, "unexpected EOF", 4),
-            (Some(16), "unexpected EOF", 32),
-            (Some(512), "unrecognized image format", 600),
-            (Some(512), "write /data: no space left on device", 16),
-            (Some(16), "failed to dial containerd.sock", 16),
+        let mut backoffs = Backoffs::default();
+        for (error, expected) in [
+            ("unexpected EOF", [4, 8, 16, 32]),
+            ("write /data: no space left on device", [4, 8, 16, 16]),
+            ("unrecognized image format", [64, 128, 256, 512]),
+            ("failed to dial containerd.sock", [16; 4]),
+            ("unexpected EOF", [600; 4]),
         ] {
-            let delay = retry_delay(last.map(Duration::from_secs), error);
-            assert_eq!(delay.as_secs(), expected, "{last:?} {error}");
+            let delays = [(); 4].map(|()| backoffs.next_delay(error).as_secs());
+            assert_eq!(delays, expected, "{error}");
         }
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{Either, select};
+use health::Backoff;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCertificateProjection};
 use node_core::events::Recorder;
@@ -109,7 +110,7 @@ impl Renewal {
             .requests
             .generate_key(self.source.key_type.clone())
             .await?;
-        let mut delay = MIN_RETRY_DELAY;
+        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         loop {
             let error = match self.requests.ask(&self.pod, &self.source, &key).await {
                 result @ (Ok(_) | Err(CertificateError::Refused { .. })) => return result,
@@ -124,8 +125,7 @@ impl Renewal {
                 self.recorder
                     .warning(&self.pod, None, "FailedCertificateRefresh", message);
             }
-            sleep(delay).await;
-            delay = (delay * 2).min(MAX_RETRY_DELAY);
+            sleep(backoff.next_delay()).await;
         }
     }
 
