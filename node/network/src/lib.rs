@@ -32,6 +32,7 @@ mod policy;
 mod preflight;
 mod proxy;
 mod report;
+mod retrying_watch;
 mod routes;
 mod runtime;
 mod service_cidrs;

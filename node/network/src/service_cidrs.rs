@@ -10,13 +10,12 @@ use futures::StreamExt;
 use ipnet::IpNet;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use kube::ResourceExt;
-use kube::runtime::WatchStreamExt;
-use kube::runtime::watcher::{self, Event, watcher};
-use node_io::WatchBackoff;
+use kube::runtime::watcher::{self, Event};
 use tokio::sync::watch;
 
 use crate::checkpoint::Checkpoint;
 use crate::config::Config;
+use crate::retrying_watch::{is_complete, retrying_watch};
 
 pub(crate) struct ServiceCidrs {
     config: Config,
@@ -52,33 +51,21 @@ impl ServiceCidrs {
 
     /// Lists and watches the ServiceCIDR objects forever.
     pub(crate) async fn watch(&self, client: kube::Client) {
-        let events = watcher(
-            kube::Api::<ServiceCIDR>::all(client),
-            watcher::Config::default(),
-        );
-        let mut events = std::pin::pin!(events.backoff(WatchBackoff::default()));
-        let (mut objects, mut is_failing) = (BTreeMap::new(), false);
+        let api = kube::Api::<ServiceCIDR>::all(client);
+        let mut events = retrying_watch(api, watcher::Config::default(), "ServiceCIDRs");
+        let mut objects = BTreeMap::new();
         while let Some(event) = events.next().await {
-            let is_whole = matches!(
-                event,
-                Ok(Event::InitDone | Event::Apply(_) | Event::Delete(_))
-            );
+            let is_whole = is_complete(&event);
             match event {
-                Ok(Event::Init) => objects.clear(),
-                Ok(Event::InitApply(object) | Event::Apply(object)) => {
+                Event::Init => objects.clear(),
+                Event::InitApply(object) | Event::Apply(object) => {
                     let name = object.name_any();
                     objects.insert(name, object.spec.and_then(|spec| spec.cidrs));
                 }
-                Ok(Event::Delete(object)) => drop(objects.remove(&object.name_any())),
-                Ok(Event::InitDone) => {}
-                Err(_) if is_failing => {}
-                Err(error) => {
-                    tracing::warn!(%error, "failed to watch ServiceCIDRs; retrying");
-                    is_failing = true;
-                }
+                Event::Delete(object) => drop(objects.remove(&object.name_any())),
+                Event::InitDone => {}
             }
             if is_whole {
-                is_failing = false;
                 let texts: Vec<String> = objects.values().flatten().flatten().cloned().collect();
                 self.set(texts).await;
             }

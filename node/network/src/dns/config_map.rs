@@ -8,14 +8,14 @@ use std::time::Duration;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{ConfigMap, Event, EventSource};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
-use kube::runtime::{WatchStreamExt, watcher};
+use kube::runtime::watcher;
 use kube::{Api, Client, Resource};
-use node_io::WatchBackoff;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::custom::{Custom, Files};
 use crate::checkpoint::Checkpoint;
+use crate::retrying_watch::retrying_watch;
 
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "coredns-custom";
@@ -58,23 +58,15 @@ pub(super) async fn follow(
 
 async fn watch_config_map(api: Api<ConfigMap>, seen: impl Fn(Option<ConfigMap>)) {
     let config = watcher::Config::default().fields(&format!("metadata.name={NAME}"));
-    let mut events = std::pin::pin!(watcher(api, config).backoff(WatchBackoff::default()));
-    let (mut listed, mut failing) = (None, false);
+    let mut events = retrying_watch(api, config, &format!("the ConfigMap {NAME}"));
+    let mut listed = None;
     while let Some(event) = events.next().await {
         match event {
-            Ok(watcher::Event::Init) => listed = None,
-            Ok(watcher::Event::InitApply(found)) => listed = Some(found),
-            Ok(watcher::Event::InitDone) => {
-                failing = false;
-                seen(listed.take());
-            }
-            Ok(watcher::Event::Apply(found)) => seen(Some(found)),
-            Ok(watcher::Event::Delete(_)) => seen(None),
-            Err(_) if failing => {}
-            Err(error) => {
-                tracing::warn!(%error, "failed to watch the ConfigMap {NAME}; retrying");
-                failing = true;
-            }
+            watcher::Event::Init => listed = None,
+            watcher::Event::InitApply(found) => listed = Some(found),
+            watcher::Event::InitDone => seen(listed.take()),
+            watcher::Event::Apply(found) => seen(Some(found)),
+            watcher::Event::Delete(_) => seen(None),
         }
     }
 }

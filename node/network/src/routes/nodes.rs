@@ -9,14 +9,13 @@ use std::net::IpAddr;
 use futures::StreamExt;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
-use kube::runtime::WatchStreamExt;
-use kube::runtime::watcher::{self, Event, watcher};
-use node_io::WatchBackoff;
+use kube::runtime::watcher::{self, Event};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::publish::{Annotations, Published};
 use crate::config::dns_source;
+use crate::retrying_watch::{is_complete, retrying_watch};
 
 /// A node's pod CIDRs and addresses. `pod_cidr` and `address` are IPv4 if the node has IPv4, as in the checkpoints of all releases.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -135,39 +134,28 @@ pub(crate) async fn watch_nodes(
     listed: &watch::Sender<Option<Nodes>>,
     stored: &watch::Sender<Option<Published>>,
 ) {
-    let stream = watcher(kube::Api::<Node>::all(client), watcher::Config::default())
-        .backoff(WatchBackoff::default());
-    let mut stream = std::pin::pin!(stream);
+    let api = kube::Api::<Node>::all(client);
+    let mut events = retrying_watch(api, watcher::Config::default(), "Nodes");
     let mut nodes = Nodes::new();
-    let mut is_failing = false;
-    while let Some(event) = stream.next().await {
-        let is_whole = matches!(
-            event,
-            Ok(Event::InitDone | Event::Apply(_) | Event::Delete(_))
-        );
+    while let Some(event) = events.next().await {
+        let is_whole = is_complete(&event);
         match event {
-            Ok(Event::Init) => nodes.clear(),
-            Ok(Event::InitApply(node) | Event::Apply(node)) => {
+            Event::Init => nodes.clear(),
+            Event::InitApply(node) | Event::Apply(node) => {
                 if node.metadata.name.as_deref() == Some(own_name) {
                     super::set(stored, Some(Published::of(&node)));
                 }
                 upsert(&mut nodes, &node);
             }
-            Ok(Event::InitDone) => {}
-            Ok(Event::Delete(node)) => {
+            Event::InitDone => {}
+            Event::Delete(node) => {
                 let name = node.metadata.name.unwrap_or_default();
                 if name == own_name {
                     super::set(stored, None);
                 }
                 nodes.remove(&name);
             }
-            Err(error) if is_failing => tracing::debug!(%error, "still cannot watch Nodes"),
-            Err(error) => {
-                tracing::warn!(%error, "failed to watch Nodes; retrying");
-                is_failing = true;
-            }
         }
-        is_failing &= !is_whole;
         if is_whole && listed.borrow().as_ref() != Some(&nodes) {
             listed.send_replace(Some(nodes.clone()));
         }
