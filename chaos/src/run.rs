@@ -250,14 +250,15 @@ impl RunArgs {
     /// The faults that can be done here, and why others cannot.
     fn kinds(&self, has: Needs) -> Result<(Vec<Kind>, Vec<String>)> {
         let mixed = self.faults == ["mixed"];
-        let wanted: Vec<Kind> = match mixed {
-            true if self.is_upgrade() || self.level == Level::Operations => Vec::new(),
-            true => Kind::all().collect(),
-            false => self
-                .faults
+        let wanted: Vec<Kind> = if !mixed {
+            self.faults
                 .iter()
                 .map(|name| name.parse())
-                .collect::<Result<_>>()?,
+                .collect::<Result<_>>()?
+        } else if self.is_upgrade() || self.level == Level::Operations {
+            Vec::new()
+        } else {
+            Kind::all().collect()
         };
         let mut kinds = Vec::new();
         let mut left_out = Vec::new();

@@ -55,6 +55,20 @@ fn no_module_is_in_a_mod_rs_file() {
     report(old.map(|file| format!("{}: write foo.rs beside foo/", file.path)));
 }
 
+#[test]
+fn a_bool_is_tested_with_if() {
+    let mut findings = Vec::new();
+    for file in files(&[".rs"]) {
+        for (number, line) in file.lines() {
+            let line = line.trim_start();
+            if line.starts_with("true =>") || line.starts_with("false =>") {
+                findings.push(format!("{}:{number}: write if, not match", file.path));
+            }
+        }
+    }
+    report(findings);
+}
+
 /// Each additional test program would be linked separately, and would run outside the sandbox of `.config/nextest.toml`.
 #[test]
 fn one_program_holds_the_whole_system_tests() {

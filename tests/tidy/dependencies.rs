@@ -251,13 +251,13 @@ fn root_names(file: &File, path: &str) -> Vec<String> {
         .filter_map(|(_, line)| line.split("//").next())
         .collect();
     let code = code.replace(&"super::".repeat(path.split('/').count()), "crate::");
-    let paths = code
-        .split("crate::")
-        .skip(1)
-        .flat_map(|path| match path.starts_with('{') {
-            true => path.split(';').next().unwrap_or(path).split(',').collect(),
-            false => vec![path],
-        });
+    let paths = code.split("crate::").skip(1).flat_map(|path| {
+        if path.starts_with('{') {
+            path.split(';').next().unwrap_or(path).split(',').collect()
+        } else {
+            vec![path]
+        }
+    });
     paths
         .filter_map(|path| Some(identifiers(path).next()?.to_owned()))
         .collect()

@@ -109,9 +109,10 @@ impl Comparison {
             run.add(measure(configs, servers.pid.clone()).await?);
             runs.push(run);
         }
-        let wrapper = match self.instructions {
-            true => instructions::valgrind(&servers.data_dir)?,
-            false => Vec::new(),
+        let wrapper = if self.instructions {
+            instructions::valgrind(&servers.data_dir)?
+        } else {
+            Vec::new()
         };
         for round in 1..=self.rounds {
             for (start, run) in servers.start.iter().zip(&mut runs) {

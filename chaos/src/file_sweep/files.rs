@@ -56,10 +56,13 @@ pub fn list(folder: &Path) -> Result<Vec<PathBuf>> {
             || name
                 .extension()
                 .is_some_and(|end| end == "spare" || end == "making");
-        match path.is_dir() {
-            _ if is_filler => {}
-            true => found.extend(list(&path)?.into_iter().map(|below| name.join(below))),
-            false => found.push(name),
+        if is_filler {
+            continue;
+        }
+        if path.is_dir() {
+            found.extend(list(&path)?.into_iter().map(|below| name.join(below)));
+        } else {
+            found.push(name);
         }
     }
     found.sort();

@@ -230,15 +230,15 @@ impl Core {
                 .run(async move { core.heavy.costs.measure(sort, work).await })
                 .await;
         }
-        match cx.info.is_resource {
-            _ if is_heavy => self.heavy.run(self.clone().owned(cx, body)).await,
-            true => {
-                self.heavy
-                    .costs
-                    .measure(sort, pin!(verbs::run(self, cx, body)))
-                    .await
-            }
-            false => Box::pin(nonresource::run(self, cx, body)).await,
+        if is_heavy {
+            self.heavy.run(self.clone().owned(cx, body)).await
+        } else if cx.info.is_resource {
+            self.heavy
+                .costs
+                .measure(sort, pin!(verbs::run(self, cx, body)))
+                .await
+        } else {
+            Box::pin(nonresource::run(self, cx, body)).await
         }
     }
 

@@ -128,11 +128,14 @@ impl GarbageCollector {
         }
         if kept.is_empty() {
             let has_dependents = self.observed.graph.lock().dependents(node).next().is_some();
-            let policy = match holds.contains(&Hold::Waiting) && has_dependents {
-                true => Propagation::Foreground,
-                false if latest.has_finalizer(ORPHAN) => Propagation::Orphan,
-                false if latest.has_finalizer(FOREGROUND) => Propagation::Foreground,
-                false => Propagation::Background,
+            let policy = if holds.contains(&Hold::Waiting) && has_dependents {
+                Propagation::Foreground
+            } else if latest.has_finalizer(ORPHAN) {
+                Propagation::Orphan
+            } else if latest.has_finalizer(FOREGROUND) {
+                Propagation::Foreground
+            } else {
+                Propagation::Background
             };
             return self.objects.delete(object, &latest, policy).await;
         }

@@ -219,10 +219,12 @@ impl<'l> Amounts<'l> {
 
 /// Formats a number like Go's `%f`.
 fn go_float(number: f64) -> String {
-    match number.is_infinite() {
-        true if number > 0.0 => "+Inf".to_owned(),
-        true => "-Inf".to_owned(),
-        false => format!("{number:.6}"),
+    if !number.is_infinite() {
+        format!("{number:.6}")
+    } else if number > 0.0 {
+        "+Inf".to_owned()
+    } else {
+        "-Inf".to_owned()
     }
 }
 

@@ -92,12 +92,12 @@ impl Heartbeat {
                 Some(node) => self.update(node, &problems, &local, &mut memory).await,
                 None => true,
             };
-            let period = match settled {
-                true => STATUS_UPDATE_PERIOD,
-                false if started.elapsed() < FAST_UPDATE_DURATION && !memory.write_fails => {
-                    MIN_UPDATE_INTERVAL
-                }
-                false => RETRY,
+            let period = if settled {
+                STATUS_UPDATE_PERIOD
+            } else if started.elapsed() < FAST_UPDATE_DURATION && !memory.write_fails {
+                MIN_UPDATE_INTERVAL
+            } else {
+                RETRY
             };
             sleep(MIN_UPDATE_INTERVAL).await;
             tokio::select! {

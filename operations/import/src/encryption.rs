@@ -112,10 +112,12 @@ impl EncryptionConfig {
         let mut part =
             |skip| String::from_utf8_lossy(parts.nth(skip).unwrap_or_default()).into_owned();
         let (provider, name) = (part(0), part(1));
-        Err(match is_known {
-            true => EncryptionError::WrongKey(provider, name),
-            false if provider == "kms" => EncryptionError::Kms(name),
-            false => EncryptionError::UnknownKey(provider, name),
+        Err(if is_known {
+            EncryptionError::WrongKey(provider, name)
+        } else if provider == "kms" {
+            EncryptionError::Kms(name)
+        } else {
+            EncryptionError::UnknownKey(provider, name)
         })
     }
 }

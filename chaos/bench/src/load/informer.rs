@@ -91,12 +91,13 @@ impl Informer {
         Ok(async move {
             let _stays_open = connection;
             loop {
-                let event = match is_json {
-                    true => events.next::<JsonEvent>().await?.map(|event| event.r#type),
-                    false => events
+                let event = if is_json {
+                    events.next::<JsonEvent>().await?.map(|event| event.r#type)
+                } else {
+                    events
                         .next_protobuf::<WatchEvent>()
                         .await?
-                        .map(|event| event.r#type),
+                        .map(|event| event.r#type)
                 };
                 match event.as_deref() {
                     None | Some("ERROR") => bail!("the server ended the watch {watch}"),

@@ -102,10 +102,12 @@ impl Semver {
         let mut parts: Vec<String> = Vec::new();
         for part in text.splitn(3, '.') {
             let trimmed = part.trim_start_matches('0');
-            parts.push(match trimmed.starts_with(|c: char| c.is_ascii_digit()) {
-                true => trimmed.to_owned(),
-                false if part.len() > 1 => format!("0{trimmed}"),
-                false => part.to_owned(),
+            parts.push(if trimmed.starts_with(|c: char| c.is_ascii_digit()) {
+                trimmed.to_owned()
+            } else if part.len() > 1 {
+                format!("0{trimmed}")
+            } else {
+                part.to_owned()
             });
         }
         if parts.len() < 3 {

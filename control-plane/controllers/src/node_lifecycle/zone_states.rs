@@ -33,12 +33,12 @@ impl Zone {
     pub(super) fn eviction_pause(self, options: &NodeLifecycleOptions) -> Option<Duration> {
         let is_partly_down = (UNHEALTHY_ZONE_NODES..self.members).contains(&self.down)
             && self.down as f64 / self.members as f64 >= options.unhealthy_zone_threshold;
-        let rate = match is_partly_down {
-            false => options.eviction_rate,
-            true if self.members > options.large_cluster_size_threshold => {
-                options.secondary_eviction_rate
-            }
-            true => return None,
+        let rate = if !is_partly_down {
+            options.eviction_rate
+        } else if self.members > options.large_cluster_size_threshold {
+            options.secondary_eviction_rate
+        } else {
+            return None;
         };
         Duration::try_from_secs_f64(rate.recip()).ok()
     }

@@ -80,12 +80,12 @@ fn index<'v>(
         let element = node
             .element(item)
             .map_err(|error| format!("element {index}: {error}"))?;
-        match by_element.contains_key(&element) {
-            false => by_element.insert(element.clone(), Some(item)),
-            // Duplicates of the live object are not merged into.
-            true if duplicates => by_element.insert(element.clone(), None),
-            true => return Err(format!("duplicate entries for key {element}")),
-        };
+        let is_duplicate = by_element.contains_key(&element);
+        if is_duplicate && !duplicates {
+            return Err(format!("duplicate entries for key {element}"));
+        }
+        // Duplicates of the live object are not merged into.
+        by_element.insert(element.clone(), (!is_duplicate).then_some(item));
         elements.push(element);
     }
     Ok((elements, by_element))

@@ -90,14 +90,16 @@ impl Builder {
     fn definition(&mut self, mut words: std::str::Split<'static, char>, exists: bool) {
         let name = words.next().expect("a definition has a name");
         // The lines of one definition for different versions follow each other.
-        match self
+        let is_repeated = self
             .definitions
             .last()
-            .is_some_and(|last| last.name == name)
-        {
-            true if exists => drop(self.definitions.pop()),
-            true => return,
-            false => self.close(),
+            .is_some_and(|last| last.name == name);
+        if !is_repeated {
+            self.close();
+        } else if exists {
+            self.definitions.pop();
+        } else {
+            return;
         }
         let id = TypeId(self.definitions.len() as u32);
         let form = words.next().expect("a definition has a form");

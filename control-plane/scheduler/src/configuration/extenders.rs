@@ -69,10 +69,12 @@ pub fn read(documents: &[ExtenderDocument], errors: &mut Vec<FieldError>) -> Vec
         let path = list.index(at);
         let resources = path.child("managedResources");
         for (at, ManagedResource { name, .. }) in document.managed_resources.iter().enumerate() {
-            let why = match is_extended_resource_name(name) {
-                false => "must be an extended resource such as example.com/gpu",
-                true if !managed.insert(name) => "duplicate extender managed resource name",
-                true => continue,
+            let why = if !is_extended_resource_name(name) {
+                "must be an extended resource such as example.com/gpu"
+            } else if !managed.insert(name) {
+                "duplicate extender managed resource name"
+            } else {
+                continue;
             };
             errors.push(FieldError::invalid(
                 &resources.index(at).child("name"),

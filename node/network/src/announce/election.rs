@@ -228,11 +228,13 @@ impl Election {
         for (address, own) in &mut self.addresses {
             match own.state {
                 State::Backup { probe_at, .. } if probe_at <= now => {
-                    let (wait, probes_left) = match own.had_holder {
+                    let (wait, probes_left) = if !own.had_holder {
+                        (PROBE_INTERVAL, PROBE_NUM - 1)
+                    } else if was_frozen {
                         // The holder may have stood still too, as the guests of one hypervisor do.
-                        true if was_frozen => (TIMEOUT, 0),
-                        true => (PROBE_TIMEOUT, 0),
-                        false => (PROBE_INTERVAL, PROBE_NUM - 1),
+                        (TIMEOUT, 0)
+                    } else {
+                        (PROBE_TIMEOUT, 0)
                     };
                     let next_at = now + wait;
                     own.state = State::Probing {

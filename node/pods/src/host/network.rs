@@ -43,10 +43,12 @@ impl Network for HostNetwork {
     async fn policies_enforced(&self, pod: &Pod, has_run: bool) -> Result<(), StartError> {
         let (gate, uid) = (&self.policy_gate, spec::uid(pod));
         // The kernel keeps the rules of a sandbox. A static pod waits for no master, and gets those last known.
-        let enforced = match spec::is_static(pod) {
-            _ if has_run => Ok(()),
-            true => gate.wait_for_last_known(uid).await,
-            false => gate.wait(uid).await,
+        let enforced = if has_run {
+            Ok(())
+        } else if spec::is_static(pod) {
+            gate.wait_for_last_known(uid).await
+        } else {
+            gate.wait(uid).await
         };
         enforced.map_err(|error| StartError {
             // The wait is the delay.

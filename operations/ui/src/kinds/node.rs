@@ -49,11 +49,15 @@ pub fn usage(row: Row, metrics: &Value) -> Row {
 
 /// Returns the node's problems as lines of the form `check: cause. Fix: …`.
 pub fn problems(node: &Value) -> Vec<String> {
-    let with_fix = |kind: &str, message: &str, fix: &str| match message.contains("Fix: ") {
-        // An agent's checks, which name themselves.
-        true => message.to_owned(),
-        false if message.is_empty() => format!("{kind}. Fix: {fix}"),
-        false => format!("{kind}: {}. Fix: {fix}", message.trim_end_matches('.')),
+    let with_fix = |kind: &str, message: &str, fix: &str| {
+        if message.contains("Fix: ") {
+            // An agent's checks, which name themselves.
+            message.to_owned()
+        } else if message.is_empty() {
+            format!("{kind}. Fix: {fix}")
+        } else {
+            format!("{kind}: {}. Fix: {fix}", message.trim_end_matches('.'))
+        }
     };
     let ready = |status: &str| condition(node, "Ready", status);
     let trouble = match ready("True") {

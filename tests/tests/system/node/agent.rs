@@ -255,10 +255,12 @@ fn the_agent_delegates_authorization_to_the_cluster() -> Result<()> {
         let token = kubectl.run(&format!("create token {subresource}"))?;
         let bearer = format!("Authorization: Bearer {}", token.trim());
         for (path, opened_by) in paths {
-            let expect = match opened_by.split(' ').any(|s| s == subresource) {
-                true if path == "/unknown" => "404",
-                true => "200",
-                false => "403",
+            let expect = if !opened_by.split(' ').any(|s| s == subresource) {
+                "403"
+            } else if path == "/unknown" {
+                "404"
+            } else {
+                "200"
             };
             let got = status(&address, path, &["-H", &bearer])?;
             ensure!(got == expect, "{subresource} at {path}: {got}");

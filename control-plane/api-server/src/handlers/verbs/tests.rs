@@ -93,10 +93,12 @@ async fn no_subresource_creates_a_missing_object() {
                 subresource.name
             );
             let of_kind = subresource.group.is_none() && subresource.kind == kind.kind;
-            let object = match of_kind {
-                true if kind.kind == "Pod" => pod(),
-                true => object(&kind.kind, &version, json!({})),
-                false => object("Scale", "autoscaling/v1", json!({"spec": {"replicas": 1}})),
+            let object = if !of_kind {
+                object("Scale", "autoscaling/v1", json!({"spec": {"replicas": 1}}))
+            } else if kind.kind == "Pod" {
+                pod()
+            } else {
+                object(&kind.kind, &version, json!({}))
             };
             let variants = [
                 (Verb::Put, JSON, "update"),

@@ -73,10 +73,12 @@ impl Caches {
                 continue;
             };
             let indexed = kind.selectable_fields.iter().any(|f| f.label == NODE_FIELD);
-            let layout = match indexed {
-                true => Layout::ByNode,
-                false if prefix == EVENTS_PREFIX => Layout::KeysOnly,
-                false => Layout::Whole,
+            let layout = if indexed {
+                Layout::ByNode
+            } else if prefix == EVENTS_PREFIX {
+                Layout::KeysOnly
+            } else {
+                Layout::Whole
             };
             let cache = KindCache::new(prefix.clone(), layout, revision.clone(), 0);
             kinds.insert(prefix, Arc::new(cache));

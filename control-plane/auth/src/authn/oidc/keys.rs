@@ -103,10 +103,12 @@ impl IssuerKeys {
             .map_err(|_| OidcError::Signature)?;
         let asked = Instant::now();
         let fetched = self.fetch_unless(|started, _| started >= asked).await;
-        match is_signed() {
-            true => Ok(()),
-            false if fetched.is_err() && self.keys.read().is_empty() => Err(OidcError::NoKeys),
-            false => Err(OidcError::Signature),
+        if is_signed() {
+            Ok(())
+        } else if fetched.is_err() && self.keys.read().is_empty() {
+            Err(OidcError::NoKeys)
+        } else {
+            Err(OidcError::Signature)
         }
     }
 

@@ -155,12 +155,14 @@ impl<'a> Search<'a> {
             picks().filter(|pick| std::ptr::eq(pick.candidate.offer.device, candidate.offer.device))
         };
         let is_first = same().next().is_none();
-        let is_free = match candidate.offer.is_shareable() {
-            true => fit(&candidate.capacities, || {
+        let is_free = if candidate.offer.is_shareable() {
+            fit(&candidate.capacities, || {
                 same().flat_map(|pick| &pick.candidate.capacities)
-            }),
-            false if alternative.wanted.admin_access => same().all(|pick| pick.claim != claim),
-            false => is_first,
+            })
+        } else if alternative.wanted.admin_access {
+            same().all(|pick| pick.claim != claim)
+        } else {
+            is_first
         };
         let consumers = || picks().filter(|pick| pick.is_first);
         let has_counters = || {
