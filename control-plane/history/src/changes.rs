@@ -25,7 +25,7 @@ pub(crate) async fn list(
         .unwrap_or(DEFAULT_PAGE)
         .clamp(1, LARGEST_PAGE);
     let selection = Selection::of(caller).await?;
-    let (mut scan, mut newest) = (selection.scan(), Vec::new());
+    let (mut scan, mut newest) = (selection.scan(caller.host), Vec::new());
     while let Some(mut page) = scan.next_page().await? {
         page.retain(|entry| selection.matches(entry));
         newest.extend(caller.visible(page).await);
@@ -71,9 +71,9 @@ pub(crate) async fn purge(caller: &mut Caller<'_>) -> Result<Purged, Status> {
     let selection = Selection::of(caller).await?.with_earlier_namespaces();
     let matches = |entry: &Entry| selection.matches(entry);
     let changes = if caller.query.dry_run {
-        selection.scan().collect(matches).await?.len()
+        selection.scan(caller.host).collect(matches).await?.len()
     } else {
-        selection.scan().delete(matches).await?
+        selection.scan(caller.host).delete(matches).await?
     };
     Ok(Purged { changes })
 }

@@ -11,7 +11,6 @@ use crate::journal::{Entry, NAMESPACES, Scan};
 use crate::types::Type;
 
 pub(crate) struct Selection<'a> {
-    host: &'a dyn Host,
     query: Query,
     /// The types of each of the query's objects.
     types: Vec<Vec<Type>>,
@@ -40,7 +39,6 @@ impl<'a> Selection<'a> {
             ""
         };
         Ok(Self {
-            host,
             query,
             types,
             namespace,
@@ -81,9 +79,9 @@ impl<'a> Selection<'a> {
         Some(scopes)
     }
 
-    pub fn scan(&self) -> Scan<'a> {
+    pub fn scan<'h>(&self, host: &'h dyn Host) -> Scan<'h> {
         let scopes = Vec::from_iter(self.scopes().unwrap_or_default());
-        Scan::new(self.host.store(), &scopes)
+        Scan::new(host.store(), &scopes)
     }
 
     /// Whether the entry has the query's ID, user and time.
@@ -147,4 +145,121 @@ async fn require_known(caller: &mut Caller<'_>, one: &Type) -> Result<(), Status
     Err(Status::bad_request(format!(
         "the server doesn't have a resource type {word:?} with a history; {advice}"
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use api_machinery::{KindTable, Timestamp};
+
+    use super::*;
+    use crate::api::Change;
+
+    /// Selects `objects`, each `TYPE` or `TYPE/NAME`, in a namespace whose UID is `now`.
+    fn selection(namespace: &'static str, objects: &[&str]) -> Selection<'static> {
+        let table = KindTable::builtin();
+        let kinds = ["secrets", "namespaces", "nodes"]
+            .map(|plural| table.resource("", "v1", plural).unwrap().clone());
+        let objects = Vec::from_iter(objects.iter().map(|text| ObjectFilter::parse(text)));
+        let types = Vec::from_iter(
+            objects
+                .iter()
+                .map(|object| vec![Type::resolve(&object.types, &kinds)]),
+        );
+        Selection {
+            query: Query {
+                objects,
+                ..Query::default()
+            },
+            types,
+            namespace,
+            namespace_uid: Some("now".to_owned()),
+        }
+    }
+
+    fn entry(resource: &str, namespace: &str, name: &str, namespace_uid: &str) -> Entry {
+        Entry {
+            change: Change {
+                resource: resource.into(),
+                namespace: namespace.into(),
+                name: name.into(),
+                ..Change::default()
+            },
+            namespace_uid: namespace_uid.into(),
+            ..Entry::default()
+        }
+    }
+
+    #[test]
+    fn selection_matches_the_named_objects_in_the_current_namespace_of_that_name() {
+        let entries = [
+            entry("secrets", "shop", "a", "now"),
+            entry("secrets", "shop", "b", "now"),
+            entry("secrets", "shop", "a", "earlier"),
+            entry("secrets", "other", "a", "other"),
+            entry("namespaces", "", "shop", "now"),
+            entry("nodes", "", "a", ""),
+        ];
+        let check = |selection: Selection<'_>, expected: &[usize]| {
+            let matching = (0..entries.len()).filter(|at| selection.matches(&entries[*at]));
+            assert_eq!(Vec::from_iter(matching), expected);
+        };
+        check(selection("", &[]), &[0, 1, 2, 3, 4, 5]);
+        check(selection("shop", &[]), &[0, 1, 4]);
+        check(
+            selection("shop", &[]).with_earlier_namespaces(),
+            &[0, 1, 2, 4],
+        );
+        check(selection("shop", &["secrets"]), &[0, 1]);
+        check(selection("shop", &["secrets/a"]), &[0]);
+        check(selection("", &["secrets/a"]), &[0, 2, 3]);
+        check(selection("shop", &["secrets/b", "nodes/a"]), &[1, 5]);
+    }
+
+    #[test]
+    fn scan_reads_only_the_scopes_that_can_hold_a_match() {
+        let check = |namespace: &'static str, objects: &[&str], expected: Option<Vec<&str>>| {
+            let selection = selection(namespace, objects);
+            let scopes = selection.scopes().map(Vec::from_iter);
+            assert_eq!(scopes, expected, "{objects:?} in {namespace:?}");
+        };
+        check("", &[], None);
+        check("", &["secrets"], None);
+        check("shop", &[], Some(vec!["shop"]));
+        check("shop", &["secrets"], Some(vec!["shop"]));
+        check("shop", &["nodes"], Some(vec![""]));
+        check("shop", &["namespaces"], None);
+        check("shop", &["namespaces/other"], Some(vec!["other"]));
+        check("shop", &["widgets"], Some(vec!["", "shop"]));
+    }
+
+    #[test]
+    fn user_filter_matches_an_impersonator_unless_it_ran_helm_for_a_chart() {
+        let mut selection = selection("", &[]);
+        selection.query.user = Some("admin".to_owned());
+        for (user, impersonator, expected) in [
+            ("admin", None, true),
+            ("jane", None, false),
+            ("jane", Some("admin"), true),
+            ("system:serviceaccount:shop:ci", Some("admin"), true),
+            ("system:serviceaccount:shop:helm-db", Some("admin"), false),
+        ] {
+            let mut entry = Entry::default();
+            entry.change.user = user.to_owned();
+            entry.change.impersonator = impersonator.map(str::to_owned);
+            assert_eq!(selection.passes_filters(&entry), expected, "{user}");
+        }
+    }
+
+    #[test]
+    fn since_includes_its_time_and_before_excludes_its_id() {
+        let mut selection = selection("", &[]);
+        selection.query.since = Some(Timestamp::from_second(100).unwrap());
+        selection.query.before = Some(7);
+        for (second, id, expected) in [(99, 6, false), (100, 6, true), (100, 7, false)] {
+            let mut entry = Entry::default();
+            entry.change.time = Timestamp::from_second(second).unwrap();
+            entry.change.id = id;
+            assert_eq!(selection.passes_filters(&entry), expected, "{second} {id}");
+        }
+    }
 }

@@ -133,3 +133,80 @@ impl<'a> Index<'a> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::targets::tests::journal;
+    use super::*;
+
+    /// Returns the IDs in the cascade of the change `id`, and whether that cascade is incomplete.
+    fn cascade_of(entries: &[Entry], id: usize) -> (Vec<u64>, bool) {
+        let index = Index::new(entries);
+        let cascade = index.cascade(&entries[id - 1]);
+        let ids = Vec::from_iter(cascade.members.iter().map(|entry| entry.change.id));
+        (ids, cascade.is_incomplete)
+    }
+
+    #[test]
+    fn cascade_follows_owners_and_leaves_out_what_a_user_deleted() {
+        let entries = journal(&[
+            "delete deployments.apps/web d",
+            "delete replicasets.apps/web-1 r owner=d cascade",
+            "delete secrets/of-the-set s owner=r cascade",
+            "delete secrets/by-hand h owner=d",
+            "delete secrets/of-another a owner=x cascade",
+        ]);
+        assert_eq!(cascade_of(&entries, 1), (vec![1, 2, 3], false));
+    }
+
+    #[test]
+    fn each_deletion_of_a_restored_object_has_its_own_cascade() {
+        let entries = journal(&[
+            "delete deployments.apps/web d",
+            "delete replicasets.apps/web-1 r1 owner=d cascade",
+            "create deployments.apps/web d undo=1",
+            "delete deployments.apps/web d",
+            "delete replicasets.apps/web-2 r2 owner=d cascade",
+        ]);
+        assert_eq!(cascade_of(&entries, 1), (vec![1, 2], false));
+        assert_eq!(cascade_of(&entries, 4), (vec![4, 5], false));
+    }
+
+    #[test]
+    fn cascade_of_a_namespace_is_complete_only_with_its_request_and_its_removal() {
+        let lines = [
+            "delete secrets/earlier e",
+            "delete namespaces/shop n",
+            "delete secrets/content c cascade",
+            "finalize namespaces/shop n",
+        ];
+        assert_eq!(cascade_of(&journal(&lines), 2), (vec![2, 3], false));
+        assert_eq!(cascade_of(&journal(&lines), 4), (vec![2, 3], false));
+        assert_eq!(cascade_of(&journal(&lines[..3]), 2), (vec![2, 3], true));
+        assert_eq!(cascade_of(&journal(&lines[2..]), 2), (vec![2, 1], true));
+    }
+
+    #[test]
+    fn cascade_of_a_crd_is_incomplete_if_the_journal_lacks_an_instance() {
+        let mut entries = journal(&[
+            "delete customresourcedefinitions.apiextensions.k8s.io/widgets.example.com c",
+            "delete widgets.example.com/a w cascade",
+            "delete gadgets.example.com/a g cascade",
+        ]);
+        for (instances, is_incomplete) in [(1, false), (2, true)] {
+            entries[0].instances = instances;
+            assert_eq!(cascade_of(&entries, 1), (vec![1, 2], is_incomplete));
+        }
+    }
+
+    #[test]
+    fn cascade_of_a_service_has_the_first_endpoints_of_its_name() {
+        let entries = journal(&[
+            "delete services/web s",
+            "delete endpoints/other o cascade",
+            "delete endpoints/web e1 cascade",
+            "delete endpoints/web e2 cascade",
+        ]);
+        assert_eq!(cascade_of(&entries, 1), (vec![1, 3], false));
+    }
+}

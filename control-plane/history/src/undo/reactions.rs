@@ -249,3 +249,64 @@ pub(super) fn claim_owners(host: &dyn Host) -> HashSet<String> {
     }
     owners
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::targets::tests::journal;
+    use super::*;
+
+    #[test]
+    fn scale_down_takes_the_first_later_cascade_of_each_claim_of_a_removed_pod() {
+        let entries = journal(&[
+            "delete persistentvolumeclaims/data-db-2 earlier cascade",
+            "update statefulsets.apps/db set",
+            "delete persistentvolumeclaims/data-db-0 kept cascade",
+            "delete persistentvolumeclaims/data-db-1 by-hand",
+            "delete persistentvolumeclaims/data-db-2 removed cascade",
+            "delete persistentvolumeclaims/data-db-2 successor cascade",
+            "delete persistentvolumeclaims/data-db-3 never-had cascade",
+            "delete persistentvolumeclaims/data-db-old-1 other-set cascade",
+            "delete secrets/data-db-1 no-claim cascade",
+        ]);
+        let scale_down = ScaleDown {
+            update: &entries[1],
+            prefixes: vec!["data-db-".to_owned()],
+            before: 0..3,
+            after: 0..1,
+        };
+        let claims = scale_down.deleted_claims(&entries);
+        let uids = Vec::from_iter(claims.iter().map(|entry| entry.change.uid.as_str()));
+        assert_eq!(uids, ["removed"]);
+    }
+
+    #[test]
+    fn ordinals_of_a_stateful_set_begin_at_its_start_and_default_to_one_replica() {
+        assert_eq!(ordinals(&json!({"spec": {}})), 0..1);
+        let set = json!({"spec": {"replicas": 2, "ordinals": {"start": 5}}});
+        assert_eq!(ordinals(&set), 5..7);
+    }
+
+    #[test]
+    fn claim_loses_only_its_references_to_pods() {
+        let (pod, set) = (json!({"kind": "Pod"}), json!({"kind": "StatefulSet"}));
+        let of_both = json!({"metadata": {"ownerReferences": [pod, set]}});
+        let of_the_set = json!({"metadata": {"ownerReferences": [set]}});
+        assert_eq!(owners_without_pods(&of_both), Some(vec![set]));
+        assert_eq!(owners_without_pods(&of_the_set), None);
+    }
+
+    #[test]
+    fn only_the_deletion_of_a_helm_chart_has_a_helm_user() {
+        let mut entries = journal(&[
+            "delete helmcharts.helm.cattle.io/db a",
+            "update helmcharts.helm.cattle.io/db a",
+            "delete secrets/db b",
+        ]);
+        entries[0].change.namespace = "shop".to_owned();
+        let users = Vec::from_iter(entries.iter().map(|entry| helm_user(&entry.change)));
+        let account = "system:serviceaccount:shop:helm-db".to_owned();
+        assert_eq!(users, [Some(account), None, None]);
+    }
+}

@@ -51,7 +51,9 @@ impl Request {
         if is_period {
             request.add_period(caller, selection).await?;
         } else {
-            let entries = selection.scan().collect(|entry| selection.matches(entry));
+            let entries = selection
+                .scan(caller.host)
+                .collect(|entry| selection.matches(entry));
             let entries = caller.visible(entries.await?).await;
             if has_ids {
                 request.add_ids(&caller.query.changes, entries)?;
@@ -162,7 +164,7 @@ impl Request {
         // The mistake may include the deletion of the namespace.
         let (selection, since) = (selection.with_earlier_namespaces(), caller.query.since);
         let entries = selection
-            .scan()
+            .scan(caller.host)
             .collect(|entry| since <= Some(entry.change.time));
         let entries = entries.await?;
         let period = choice::in_period(&entries, |entry| selection.matches(entry));
@@ -196,5 +198,23 @@ impl Request {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::targets::tests::journal;
+    use super::*;
+
+    #[test]
+    fn undo_by_ids_takes_no_change_if_one_is_missing() {
+        let entries = journal(&["update secrets/a a", "delete secrets/b b"]);
+        let mut request = Request::default();
+        let status = request.add_ids(&[1, 3], entries.clone()).unwrap_err();
+        assert_eq!(status.code, 410);
+        assert!(status.message.contains("no change 3 "), "{status}");
+        assert!(request.changes.is_empty());
+        request.add_ids(&[1, 2], entries).unwrap();
+        assert_eq!(request.changes.len(), 2);
     }
 }
