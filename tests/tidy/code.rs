@@ -33,6 +33,15 @@ const UPSTREAM_TEXTS: &[&str] = &[
     "control-plane/validation/src/",
 ];
 
+/// The public functions of the product that only tests and examples call.
+const CALLED_BY_TESTS: &[&str] = &[
+    "add_tunnel",
+    "ca_der",
+    "create_subresource",
+    "object_count",
+    "sign_client_csr",
+];
+
 #[test]
 fn files_are_small() {
     report(files(&[".rs"]).into_iter().filter_map(|file| {
@@ -116,26 +125,45 @@ fn error_types(line: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// The compiler finds only the unused functions that are private to their crate, so this test looks for the public ones.
+/// Counts how often each identifier occurs in the lines that are not comments.
+fn count_identifiers<'a>(lines: impl Iterator<Item = (usize, &'a str)>) -> HashMap<&'a str, usize> {
+    let code = lines.filter(|(_, line)| !line.trim_start().starts_with("//"));
+    let mut counts = HashMap::new();
+    for name in code.flat_map(|(_, line)| identifiers(line)) {
+        *counts.entry(name).or_default() += 1;
+    }
+    counts
+}
+
+/// The compiler finds only the unused functions that are private to their crate, so this test looks for the public ones. A function of the
+/// product needs a caller in the product.
 #[test]
 fn public_functions_have_a_caller() {
     let sources = files(&[".rs"]);
-    let mut uses = HashMap::<&str, usize>::new();
-    for name in sources.iter().flat_map(|file| identifiers(&file.text)) {
-        *uses.entry(name).or_default() += 1;
-    }
+    let anywhere = count_identifiers(sources.iter().flat_map(|file| file.lines()));
+    let in_product = count_identifiers(sources.iter().flat_map(|file| file.product_lines()));
     // The store's public API is released, and third-party code calls the stand-ins.
     let ours = sources.iter().filter(|file| {
         !file.path.starts_with("raft-store/src") && !file.path.contains("/third-party/")
     });
     let mut findings = Vec::new();
     for file in ours {
+        let product_lines = if file.path.ends_with("/testbed.rs") {
+            0
+        } else {
+            file.product_lines().count()
+        };
         for (number, line) in file.lines() {
+            let has_no_caller = |name: &&str| {
+                let is_product = number <= product_lines && !CALLED_BY_TESTS.contains(name);
+                let counts = if is_product { &in_product } else { &anywhere };
+                counts.get(*name) == Some(&1)
+            };
             let mut words = identifiers(line).filter(|word| !["async", "const"].contains(word));
             if (words.next(), words.next()) == (Some("pub"), Some("fn"))
-                && let Some(name) = words.next().filter(|name| uses[name] == 1)
+                && let Some(name) = words.next().filter(has_no_caller)
             {
-                findings.push(format!("{}:{number}: nobody calls {name}", file.path));
+                findings.push(format!("{}:{number}: {name} lacks a caller", file.path));
             }
         }
     }

@@ -162,18 +162,6 @@ impl Kind {
         })
     }
 
-    /// Splits a key below this kind's prefix into namespace (empty for cluster-scoped kinds) and name.
-    pub fn parse_storage_key<'k>(&self, key: &'k str) -> Option<(&'k str, &'k str)> {
-        let rest = key
-            .strip_prefix(self.storage_prefix.as_ref()?.as_ref())?
-            .strip_prefix('/')?;
-        if self.namespaced {
-            rest.split_once('/')
-        } else {
-            Some(("", rest))
-        }
-    }
-
     /// Looks up the selectable field called `label`, including the `metadata.*` fields.
     ///
     /// # Errors
@@ -285,7 +273,6 @@ mod tests {
             let row = table.kind(group, kind).expect(kind);
             let key = row.storage_key(namespace, name).expect("stored");
             assert_eq!(key, expected);
-            assert_eq!(row.parse_storage_key(&key), Some((namespace, name)));
         }
     }
 

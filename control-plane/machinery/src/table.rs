@@ -153,13 +153,6 @@ impl Table {
             rows: Vec::new(),
         }
     }
-
-    /// Removes the column definitions from the table.
-    #[must_use]
-    pub fn without_headings(mut self) -> Table {
-        self.column_definitions = None;
-        self
-    }
 }
 
 impl TableRow {
@@ -223,7 +216,8 @@ mod tests {
             IncludeObject::Metadata,
             Timestamp::UNIX_EPOCH,
         ));
-        let text = serde_json::to_string(&table.without_headings()).expect("plain data");
+        table.column_definitions = None;
+        let text = serde_json::to_string(&table).expect("plain data");
         assert_eq!(
             text,
             r#"{"kind":"Table","apiVersion":"meta.k8s.io/v1","metadata":{"resourceVersion":"7"},"columnDefinitions":null,"rows":[{"cells":["l","2026-01-01T00:00:00Z"],"object":{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/v1","metadata":{"name":"l","creationTimestamp":"2026-01-01T00:00:00Z"}}}]}"#
