@@ -132,10 +132,14 @@ fn link_if_free(path: &Path, to: &Path) -> io::Result<()> {
 /// Undoes [`ensure`] for the agent in `agent_dir`.
 pub(super) fn remove(path: &Path, agent_dir: &Path) -> io::Result<()> {
     let root = agent_dir.join(DIRECTORY);
-    let unlink = |link: &Path, to: &Path| match link.is_symlink() && same_file(link, to) {
+    let unlink = |link: &Path, to: &Path| {
         // The operator may have made the agent's path the link.
-        true if !to.read_link().is_ok_and(|target| target == link) => std::fs::remove_file(link),
-        _ => Ok(()),
+        let is_reversed = || to.read_link().is_ok_and(|target| target == link);
+        if link.is_symlink() && same_file(link, to) && !is_reversed() {
+            std::fs::remove_file(link)
+        } else {
+            Ok(())
+        }
     };
     unlink(path, &root)?;
     let saved = path.with_extension(SAVED);
