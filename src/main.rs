@@ -29,7 +29,7 @@ fn run() -> ExitCode {
     match commands::run(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if raft_store::restart_wanted() => {
-            tracing::warn!("{error:#}; restarting");
+            tracing::warn!("{}; restarting", errors::describe(&error));
             fail(&process::restart())
         }
         Err(error) => fail(&error),

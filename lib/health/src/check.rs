@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::without_debug_text;
+use crate::wording::describe_text;
 
 /// All checks of a component. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -79,7 +79,7 @@ impl Check {
     pub fn fail_with_fix(&self, cause: impl fmt::Display, fix: impl fmt::Display) {
         self.set(Some(Problem {
             check: self.name.to_owned(),
-            cause: without_debug_text(&cause.to_string()).into_owned(),
+            cause: describe_text(&cause.to_string()),
             fix: fix.to_string(),
         }));
     }
@@ -88,7 +88,7 @@ impl Check {
     pub fn pending(&self, cause: impl fmt::Display) {
         let problem = Some(Problem {
             check: self.name.to_owned(),
-            cause: without_debug_text(&cause.to_string()).into_owned(),
+            cause: describe_text(&cause.to_string()),
             fix: self.fix.to_owned(),
         });
         self.health

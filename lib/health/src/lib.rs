@@ -15,4 +15,4 @@ mod wording;
 pub use backoff::Backoff;
 pub use check::{Check, Health, Problem};
 pub use clock::ClockSteps;
-pub use wording::{describe, without_debug_text};
+pub use wording::{describe, describe_chain, without_debug_text};

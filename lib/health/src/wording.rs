@@ -20,15 +20,38 @@ const DUMP_ENDS: [&str; 2] = [", details: None })", " }) })"];
 /// Formats an error and its sources as one line. A source whose text is already included is left out.
 pub fn describe(error: &dyn Error) -> String {
     let sources = std::iter::successors(error.source(), |&error| error.source());
-    let text = sources.fold(error.to_string(), |text, source| {
-        let source = source.to_string();
-        if text.contains(&source) {
+    describe_chain(error.to_string(), sources.map(|source| source.to_string()))
+}
+
+/// Joins a message and the messages of its causes. Many errors include their source in their own message, so a cause whose text is
+/// already there is left out.
+pub fn describe_chain(message: String, causes: impl Iterator<Item = String>) -> String {
+    let text = causes.fold(message, |text, cause| {
+        if text.contains(&cause) {
             text
         } else {
-            format!("{text}: {source}")
+            format!("{text}: {cause}")
         }
     });
     without_debug_text(&text).into_owned()
+}
+
+/// Does what [`describe_chain`] does for a chain that is already text, as `{error:#}` prints it.
+pub(crate) fn describe_text(text: &str) -> String {
+    let text = without_debug_text(text);
+    let mut parts = Vec::from_iter(text.split(": "));
+    while let Some(repeated) = repeated_at_end(&parts) {
+        parts.truncate(parts.len() - repeated);
+    }
+    parts.join(": ")
+}
+
+/// Returns how many parts at the end repeat the parts just before them.
+fn repeated_at_end(parts: &[&str]) -> Option<usize> {
+    (1..=parts.len() / 2).find(|count| {
+        let (before, end) = parts.split_at(parts.len() - count);
+        before.ends_with(end)
+    })
 }
 
 /// The text without the debug output of the Kubernetes client. Quotes may be escaped, as in a line of the log.
@@ -67,6 +90,24 @@ fn without_first_dump(text: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cause_that_a_message_includes_is_printed_once() {
+        let chains: [(&[&str], &str); 4] = [
+            (&["sync", "read a", "denied"], "sync: read a: denied"),
+            (&["read a: denied", "denied"], "read a: denied"),
+            (&["denied", "denied"], "denied"),
+            (
+                &["sync", "a: b: full", "b: full", "full"],
+                "sync: a: b: full",
+            ),
+        ];
+        for (chain, expected) in chains {
+            let causes = chain[1..].iter().map(|cause| (*cause).to_owned());
+            assert_eq!(describe_chain(chain[0].to_owned(), causes), expected);
+            assert_eq!(describe_text(&chain.join(": ")), expected);
+        }
+    }
 
     #[test]
     fn error_prefixes_are_removed_only_as_whole_words() {

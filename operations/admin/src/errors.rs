@@ -1,6 +1,6 @@
 //! Errors as one line for a person.
 
-/// Formats an error like `{error:#}`, but describes an error of the Kubernetes client in plain words.
+/// Formats an error like `{error:#}`, but prints each cause once, and describes an error of the Kubernetes client in plain words.
 pub fn describe(error: &anyhow::Error) -> String {
     let mut parts = Vec::new();
     for cause in error.chain() {
@@ -10,7 +10,9 @@ pub fn describe(error: &anyhow::Error) -> String {
         }
         parts.push(cause.to_string());
     }
-    health::without_debug_text(&parts.join(": ")).into_owned()
+    let mut parts = parts.into_iter();
+    let message = parts.next().unwrap_or_default();
+    health::describe_chain(message, parts)
 }
 
 /// Whether the API has denied the caller a permission.
