@@ -10,11 +10,21 @@ mod tests;
 use std::error::Error;
 
 use clap::{Arg, Command};
+use cluster_settings::{ClusterSettings, Values};
 use flag_sources::k3s::{Line, Role, split};
 
 use super::flags::describe;
 use super::kubelet::LABEL_RULES;
 use super::subcommand;
+
+/// The flags that clap takes as text, and that the cluster's settings parse.
+const RANGES: [&str; 5] = [
+    "cluster-cidr",
+    "cluster-dns",
+    "load-balancer-pool",
+    "service-cidr",
+    "service-node-port-range",
+];
 
 /// Describes `xebec server`, `agent` or `witness` to the translation of k3s' words.
 pub fn role(name: &str) -> Role {
@@ -39,6 +49,8 @@ fn invalid(command: &Command, line: &Line) -> Vec<String> {
             let (setting, text) = kubelet_config::split_argument(value);
             let error = kubelet_config::check_argument(&setting, text, &LABEL_RULES).err()?;
             (format!("{name} {setting}"), format!("{error:#}"))
+        } else if RANGES.contains(&main) {
+            (name.to_owned(), syntax_error(main, value)?)
         } else {
             (name.to_owned(), rejection(flag, value)?)
         };
@@ -49,6 +61,18 @@ fn invalid(command: &Command, line: &Line) -> Vec<String> {
     };
     let arguments = line.arguments.iter().filter_map(|word| word.to_str());
     arguments.filter_map(problem).collect()
+}
+
+/// Returns why `value` is malformed for one of the cluster's settings, if it is. Whether it suits the others is checked at the start.
+fn syntax_error(name: &str, value: &str) -> Option<String> {
+    let mut values = ClusterSettings::new(&Values::new(), false)
+        .ok()?
+        .all_values();
+    values.insert(name.to_owned(), value.to_owned());
+    let error = ClusterSettings::try_from(values).err()?.to_string();
+    error
+        .strip_prefix(&format!("--{name}: "))
+        .map(str::to_owned)
 }
 
 /// Returns the reason why `value` is invalid for `flag`, if it is. It builds a one-flag command, because clap runs a value parser only as

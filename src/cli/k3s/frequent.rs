@@ -82,6 +82,15 @@ const BORDER: &[(&str, Outcome)] = &[
     ("kubelet-arg: [tls-min-version=VersionTLS13]", Refused),
     ("kubelet-arg: [topology-manager-policy=best-effort]", Warns),
     ("kubelet-arg: [enable-debugging-handlers=false]", Refused),
+    ("kube-apiserver-arg: [audit-log-mode=blocking, audit-log-truncate-enabled, service-account-lookup=false, secure-port=6444]", Warns),
+    ("kube-apiserver-arg: [audit-log-mode=blocking-strict]", Refused),
+    ("kube-apiserver-arg: [allow-privileged=false]", Refused),
+    ("kube-apiserver-arg: [anonymus-auth=false]", Refused),
+    ("kube-controller-manager-arg: [cluster-cidr=10.42.0.0/16]", Works),
+    ("kube-scheduler-arg: [authorization-always-allow-paths=/metrics]", Warns),
+    ("kube-proxy-arg: [nodeport-addresses=192.0.2.0/24]", Refused),
+    ("etcd-arg: [max-request-bytes=10485760, feature-gates=StopGRPCServiceOnDefrag=true]", Warns),
+    ("etcd-arg: [data-dir=/srv/etcd]", Refused),
     ("datastore-endpoint: postgres://db.example/k3s", Refused),
     ("datastore-endpoint: ''\nserver: ''\ntoken-file: ''\nnode-ip: []\nkubelet-arg: ['']", Warns),
     ("data-dir: ''", Refused),
@@ -119,9 +128,16 @@ fn frequent_settings_start_and_only_unsafe_ones_are_refused() {
 
 #[test]
 fn values_of_the_wrong_form_are_reported_with_the_other_problems() {
-    let text = "node-name: [a, b]\ntls-san: {a: b}\nrootless: true\ncluster-cidr: x";
+    let text =
+        "node-name: [a, b]\ntls-san: {a: b}\nrootless: true\ncluster-cidr: x\ncluster-dns: y";
     let error = outcome(text).unwrap_err().to_string();
-    for key in ["node-name", "tls-san", "rootless", "cluster-cidr"] {
+    for key in [
+        "node-name",
+        "tls-san",
+        "rootless",
+        "cluster-cidr",
+        "cluster-dns",
+    ] {
         assert!(error.contains(key), "{error}");
     }
 }

@@ -109,6 +109,28 @@ fn unsupported_setting_is_reported_without_its_value() {
     }
 }
 
+/// Each paragraph of the file has a flag of k3s, and then the names of its component's flags in Kubernetes.
+#[test]
+fn every_flag_of_a_component_has_a_row() {
+    let server = role("server");
+    for component in include_str!("component_flags.txt").split("\n\n") {
+        let mut words = component.split_whitespace();
+        let flag = words.next().unwrap();
+        for name in words {
+            let value = match name {
+                "tls-min-version" => "VersionTLS12",
+                _ => "true",
+            };
+            let mut translation = Translation::new(&server, &Environment::new());
+            translation.add(&[format!("--{flag}={name}={value}").into()], None);
+            if let Err(error) = translation.finish() {
+                let error = error.to_string();
+                assert!(!error.contains(table::NO_SUCH_SETTING), "{error}");
+            }
+        }
+    }
+}
+
 #[test]
 fn k3s_table_names_only_existing_flags_and_calls_no_existing_flag_unsupported() {
     let server = subcommand("server");

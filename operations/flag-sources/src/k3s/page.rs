@@ -33,6 +33,12 @@ fn table(title: &str, rows: &[Row], dashes: &str) -> String {
     text
 }
 
+/// Returns the rows of a component that the page lists. The last rows only warn, and one sentence stands for them all.
+fn listed(rows: &[Row]) -> &[Row] {
+    let is_listed = |(words, effect): &Row| *words != "*" && !matches!(effect, Effect::Needless(_));
+    &rows[..rows.iter().rposition(is_listed).map_or(0, |last| last + 1)]
+}
+
 #[test]
 fn k3s_page_matches_the_generated_tables() {
     let file = expect_test::expect_file!["../../../../docs/k3s.md"];
@@ -49,11 +55,12 @@ fn k3s_page_matches_the_generated_tables() {
         if let Effect::Component(rows) = effect {
             page += &table(
                 &format!("### --{}", words.split(' ').next().unwrap()),
-                rows,
+                listed(rows),
                 "",
             );
         }
     }
-    page += &table("### In all of these", ANY_COMPONENT, "");
+    page += &table("### In all of these", listed(ANY_COMPONENT), "");
+    page += "\nAny other flag of the component has no effect, and a warning says why. A flag that a Kubernetes component lacks is **refused**, as by k3s.\n";
     file.assert_eq(&page);
 }

@@ -37,6 +37,11 @@ const WHOLE_MASTER: &str = "every master runs the whole control plane; remove it
 const MASTERS_METRICS: &str = "the metrics are served at the API's --bind-address";
 const LOGGING: &str = "logs go to standard error, as detailed as --log-level says";
 const TUNING: &str = "Xebec does not need this tuning";
+const OTHER_DATA: &str = "the cluster would start without that data; move it with `xebec import`";
+const ONE_PROCESS: &str = "the components run in one process";
+const EMBEDDED: &str = "the datastore is embedded";
+const FIXED: &str = "Xebec has no setting for this";
+const AUDIT_EVENTS: &str = "audit events are JSON of audit.k8s.io/v1, written in the background";
 const ENCRYPTED: &str = "Secrets are always encrypted, with AES-GCM";
 
 /// Flags of `k3s server` and `k3s agent`.
@@ -123,45 +128,73 @@ pub const FLAGS: &[Row] = &[
     ("enable-pprof", Needless("there is no Go profiler")),
 ];
 
+// In the tables of components, the rows that only warn come last where the order allows it. docs/k3s.md does not list those.
 #[rustfmt::skip]
 const API_SERVER: &[Row] = &[
-    ("audit-log-format=json audit-log-mode=batch audit-webhook-mode=batch", Needless("audit events are always JSON, written in batches")),
-    ("audit-log-mode audit-webhook-mode", Refused("requests never wait for their audit events; remove it")),
-    ("service-account-lookup=true allow-privileged=true enable-bootstrap-token-auth=true enable-aggregator-routing=true", Needless("this is always on")),
+    ("service-account-lookup allow-privileged=true enable-bootstrap-token-auth=true enable-garbage-collector=true", Needless("this is always on")),
+    ("allow-privileged", Refused("privileged pods would be admitted; use Pod Security admission")),
+    ("enable-bootstrap-token-auth", Refused("join tokens would stay valid; remove it")),
+    ("enable-garbage-collector", Refused("dependents would be deleted; use --controllers")),
+    ("audit-log-mode=blocking-strict audit-webhook-mode=blocking-strict", Refused("requests could succeed without an audit event; remove it")),
+    ("service-account-signing-endpoint", Refused("a key on the masters would sign tokens; remove it")),
+    ("authorization-policy-file", Refused("its ABAC users would be locked out; use RBAC")),
+    ("admission-control", Refused("its plugins would not run; use --enable-admission-plugins")),
+    ("client-ca-file tls-cert-file tls-private-key-file tls-sni-cert-key", Refused("clients of another CA would be locked out; use the cluster's CA and --tls-san")),
+    ("egress-selector-config-file", Refused("traffic would bypass the proxy; remove it")),
+    ("etcd-servers* etcd-prefix", Refused(OTHER_DATA)),
+    ("encryption-provider-config*", Refused("its keys would protect nothing, as Secrets are encrypted with the cluster's own; remove it, and give the file to `xebec import`")),
     ("anonymous-auth oidc-* authentication-* token-auth-file authorization-* service-account-* api-audiences", Same),
-    ("enable-admission-plugins disable-admission-plugins admission-control-config-file audit-*", Same),
-    ("max-requests-inflight max-mutating-requests-inflight enable-priority-and-fairness", Same),
+    ("enable-admission-plugins disable-admission-plugins admission-control-config-file", Same),
+    ("audit-policy-file audit-log-path audit-log-max* audit-log-compress audit-webhook-config-file", Same),
+    ("audit-webhook-batch-max-* audit-webhook-batch-buffer-size audit-webhook-initial-backoff", Same),
+    ("max-requests-inflight max-mutating-requests-inflight enable-priority-and-fairness request-timeout tls-min-version=VersionTLS13", Same),
     ("default-not-ready-toleration-seconds default-unreachable-toleration-seconds service-node-port-range advertise-address", Same),
     ("service-cluster-ip-range", Renamed("service-cidr")),
-    ("bind-address=0.0.0.0", Needless("the API has one listener, at --bind-address")),
-    ("bind-address secure-port", Refused("the API has one listener; use --bind-address and --https-port")),
-    ("kubelet-preferred-address-types", Needless("a node is reached at its InternalIP, or through its tunnel")),
-    ("watch-cache* default-watch-cache-size", Needless("every kind is served from the watch cache")),
-    ("encryption-provider-config*", Refused("Secrets are always encrypted with the cluster's own keys; remove it, and give the file to `xebec import`")),
-    ("request-timeout tls-min-version=VersionTLS13", Same),
-    ("min-request-timeout", Needless(TUNING)),
-    ("event-ttl", Needless("Events are kept for an hour")),
-    ("etcd-healthcheck-timeout etcd-readycheck-timeout etcd-compaction-interval", Needless("the datastore is embedded")),
     ("runtime-config", RuntimeConfig),
-    ("goaway-chance max-connection-bytes-per-sec http2-max-streams-per-connection delete-collection-workers shutdown-* livez-grace-period", Needless(TUNING)),
-    ("kubelet-timeout lease-reuse-duration-seconds apiserver-count endpoint-reconciler-type storage-media-type etcd-count-metric-poll-period", Needless(TUNING)),
-    ("cloud-provider", Needless("the API has no cloud provider")),
+
+    ("audit-log-format audit-log-mode audit-log-version audit-log-batch-* audit-log-truncate-*", Needless(AUDIT_EVENTS)),
+    ("audit-webhook-mode audit-webhook-version audit-webhook-batch-* audit-webhook-truncate-*", Needless(AUDIT_EVENTS)),
+    // On k3s these two only move the internal listener behind the supervisor's.
+    ("bind-address secure-port kubernetes-service-node-port", Needless("the API has one listener; use --bind-address and --https-port")),
+    ("external-hostname", Needless("use --tls-san and --service-account-jwks-uri")),
+    ("kubelet-preferred-address-types kubelet-port kubelet-read-only-port", Needless("a node is reached at its InternalIP, or through its tunnel")),
+    ("kubelet-certificate-authority kubelet-client-*", Needless("masters and nodes verify each other by the cluster's CA")),
+    ("requestheader-* proxy-client-*", Needless("the front proxy has the cluster's own CA and the usual headers")),
+    ("watch-cache* default-watch-cache-size", Needless("every kind is served from the watch cache")),
+    ("event-ttl", Needless("Events are kept for an hour")),
+    ("etcd-* storage-*", Needless(EMBEDDED)),
+    ("min-request-timeout goaway-chance max-connection-bytes-per-sec delete-collection-workers shutdown-* livez-grace-period", Needless(TUNING)),
+    ("kubelet-timeout lease-reuse-duration-seconds apiserver-count endpoint-reconciler-type coordinated-leadership-* peer-*", Needless(TUNING)),
+    ("enable-aggregator-routing aggregator-reject-forwarding-redirect enable-logs-handler", Needless(FIXED)),
+    ("cors-allowed-origins strict-transport-security-directives", Needless("a reverse proxy can add these headers")),
+    ("tracing-config-file debug-socket-path", Needless("there are neither traces nor a Go profiler")),
+    ("*emulation-forward-compatible", Needless("the default APIs of --kubernetes-version are served")),
+    ("cloud-provider cloud-config", Needless("the API has no cloud provider")),
 ];
 
 #[rustfmt::skip]
 const CONTROLLER_MANAGER: &[Row] = &[
     ("allocate-node-cidrs controllers node-monitor-grace-period terminated-pod-gc-threshold horizontal-pod-autoscaler-* node-cidr-mask-size-*", Same),
     ("node-startup-grace-period node-eviction-rate secondary-node-eviction-rate unhealthy-zone-threshold large-cluster-size-threshold", Same),
-    ("disable-force-detach-on-timeout", Same),
-    ("cluster-signing-duration tls-min-version=VersionTLS13", Same),
+    ("disable-force-detach-on-timeout cluster-cidr cluster-signing-duration tls-min-version=VersionTLS13", Same),
+    ("service-cluster-ip-range", Renamed("service-cidr")),
     ("node-cidr-mask-size", Renamed("node-cidr-mask-size-ipv4")),
     ("secure-port", Renamed("controller-manager-port")),
+    ("use-service-account-credentials enable-garbage-collector=true", Needless("this is always on")),
+    ("enable-garbage-collector", Refused("dependents would be deleted; use --controllers")),
+    ("cluster-signing-*", Refused("the cluster's own CA would sign instead; remove it")),
+    ("pv-recycler-pod-template-*", Refused("the built-in recycler would delete the volumes' files; remove it")),
+
     ("bind-address", Needless(MASTERS_METRICS)),
-    ("use-service-account-credentials=true", Needless("this is always on")),
-    ("cloud-provider=external", Needless("the controllers have no cloud provider of their own")),
+    ("cloud-provider cloud-config external-cloud-volume-plugin cluster-name cidr-allocator-type", Needless("the controllers have no cloud provider of their own")),
     ("node-monitor-period concurrent-* *-sync-period *-resync-period *-batch-period", Needless("the controllers' periods and workers are fixed")),
-    ("configure-cloud-routes flex-volume-plugin-dir", Needless("there are neither cloud routes nor FlexVolume plugins")),
+    ("controller-start-interval controller-shutdown-timeout max-endpoints-per-slice mirroring-* disable-attach-detach-reconcile-sync", Needless(TUNING)),
+    ("configure-cloud-routes route-reconciliation-period flex-volume-plugin-dir", Needless("there are neither cloud routes nor FlexVolume plugins")),
     ("pod-eviction-timeout", Needless("use --default-unreachable-toleration-seconds and --default-not-ready-toleration-seconds")),
+    ("enable-dynamic-provisioning enable-hostpath-provisioner pv-recycler-*", Needless(FIXED)),
+    ("legacy-service-account-token-clean-up-period", Needless("the period is fixed; --controllers can switch the cleaner off")),
+    ("root-ca-file service-account-private-key-file", Needless("the controllers use the API's CA and signing key")),
+    ("enable-leader-migration leader-migration-config", Needless("the controllers run on the datastore's leader")),
 ];
 
 #[rustfmt::skip]
@@ -169,38 +202,64 @@ const SCHEDULER: &[Row] = &[
     ("config", Renamed("scheduler-config")),
     ("tls-min-version=VersionTLS13", Same),
     ("secure-port", Renamed("scheduler-port")),
+
     ("bind-address", Needless(MASTERS_METRICS)),
+    ("pod-max-in-unschedulable-pods-duration", Needless(TUNING)),
 ];
 
 #[rustfmt::skip]
 const PROXY: &[Row] = &[
     ("proxy-mode=nftables proxy-mode=iptables", Same),
-    ("proxy-mode ipvs-*", Needless("there is no IPVS mode; the proxy uses nftables")),
     ("metrics-bind-address", Address("proxy-metrics-address", 10249)),
+    ("nodeport-addresses=0.0.0.0/0 iptables-localhost-nodeports=true", Needless("NodePorts are open on all addresses")),
+    ("nodeport-addresses iptables-localhost-nodeports", Refused("NodePorts would be open on more addresses; use a firewall")),
+    ("config", Refused("restrictions in the file would not apply; give its settings as flags")),
+
+    ("proxy-mode ipvs-*", Needless("there is no IPVS mode; the proxy uses nftables")),
     ("*-sync-period oom-score-adj", Needless(TUNING)),
-    ("healthz-bind-address", Needless("use --proxy-healthz-port")),
+    ("healthz-bind-address healthz-port", Needless("use --proxy-healthz-port")),
+    ("metrics-port", Needless("use --proxy-metrics-address")),
     ("conntrack-*", Needless("set the sysctls net.netfilter.nf_conntrack_* on the host")),
+    ("bind-address* hostname-override boot-id-file machine-id-file", Needless("the proxy has the node's name and address")),
+    ("cluster-cidr detect-local-mode pod-bridge-interface pod-interface-name-prefix", Needless("the proxy gets the pods' addresses from the cluster")),
+    ("masquerade-all iptables-masquerade-bit", Needless(FIXED)),
+    ("cleanup init-only", Needless(ONE_PROCESS)),
 ];
 
 #[rustfmt::skip]
 const ETCD: &[Row] = &[
-    ("auto-compaction-* snapshot-count", Needless("the datastore compacts by itself")),
-    ("max-snapshots max-wals backend-* log-level *-apply-duration *-progress-notify-interval", Needless(TUNING)),
-    ("listen-metrics-urls metrics", Needless("the API serves all metrics, the datastore's at /metrics?component=store")),
     ("quota-backend-bytes heartbeat-interval election-timeout", Same),
+    ("data-dir", Refused(OTHER_DATA)),
+    ("force-new-cluster=true", Refused("the former members would stay; run `xebec cluster reset`")),
+    ("*-crl-file *-allowed-cn *-allowed-hostname tls-min-version=TLS1.3", Refused("the datastore would accept the clients that this excludes; remove it")),
+
+    ("auto-compaction-* snapshot-count", Needless("the datastore compacts by itself")),
+    ("listen-metrics-urls metrics", Needless("the API serves all metrics, the datastore's at /metrics?component=store")),
     ("experimental-initial-corrupt-check experimental-corrupt-check-time corrupt-check-time", Needless("masters compare their hashes at each start and every hour")),
+    ("listen-* advertise-client-urls initial-advertise-peer-urls", Needless("the datastore listens with mutual TLS at --advertise-address on --store-peer-port and --store-client-port")),
+    ("wal-dir", Needless("the log is stored in --data-dir")),
+    // k3s writes these into etcd's configuration file, in which etcd skips unknown keys.
+    ("*", Needless(EMBEDDED)),
 ];
 
 /// The rows for the flags of any component, used when the component's own rows do not match.
 #[rustfmt::skip]
 pub const ANY_COMPONENT: &[Row] = &[
-    ("v vmodule logging-format log-flush-frequency", Needless(LOGGING)),
+    ("feature-gates", FeatureGates),
+    ("emulated-version", Renamed("kubernetes-version")),
+
+    ("v vmodule logging-format log-flush-frequency log-json-* log-text-*", Needless(LOGGING)),
     ("profiling contention-profiling", Needless("there is no Go profiler")),
     ("leader-elect*", Needless("scheduler and controllers run on the datastore's leader")),
     ("kube-api-qps kube-api-burst", Needless("clients in the process have no rate limit of their own")),
-    ("tls-cipher-suites tls-min-version=VersionTLS12", Needless("only TLS 1.2 and 1.3 with ECDHE and AES-GCM or ChaCha20-Poly1305 are offered")),
-    ("feature-gates", FeatureGates),
-    ("emulated-version", Renamed("kubernetes-version")),
+    ("kubeconfig master kube-api-content-type write-config-to help version", Needless(ONE_PROCESS)),
+    ("tls-cipher-suites tls-curve-preferences tls-min-version=VersionTLS12 tls-min-version=VersionTLS11 tls-min-version=VersionTLS10",
+        Needless("only TLS 1.2 and 1.3 with ECDHE and AES-GCM or ChaCha20-Poly1305 are offered")),
+    ("cert-dir tls-cert-file tls-private-key-file tls-sni-cert-key", Needless("a master's ports have the API's certificate")),
+    ("authentication-* authorization-* client-ca-file requestheader-*", Needless("the API authenticates and authorizes requests for metrics")),
+    ("allow-metric-labels* disabled-metrics show-hidden-metrics-for-version", Needless("all metrics are served")),
+    ("http2-max-streams-per-connection disable-http2-serving permit-address-sharing permit-port-sharing min-compatibility-version", Needless(FIXED)),
+    // The component has no such flag, so k3s does not start either.
     ("*", Refused(NO_SUCH_SETTING)),
 ];
 
