@@ -37,8 +37,8 @@ const MOVED: &[(&str, &str)] = &[
     ("xebec::service", "machine::service"),
 ];
 
-/// Installs the process's only subscriber.
-pub fn init(args: &LogArgs) -> Result<()> {
+/// Parses `--log-level`.
+pub fn parse_filter(args: &LogArgs) -> Result<EnvFilter> {
     // openraft logs every step at `info`; name it in the filter to see that.
     let quiet = if args.log_level.contains("openraft") {
         ""
@@ -50,14 +50,18 @@ pub fn init(args: &LogArgs) -> Result<()> {
     let kube =
         "kube_client::client=error,kube_client::client::builder=off,kube_runtime::watcher=error,";
     let given = with_moved_modules(&args.log_level);
-    let filter = EnvFilter::try_new(format!("{quiet}{kube}{given}")).with_context(|| {
+    EnvFilter::try_new(format!("{quiet}{kube}{given}")).with_context(|| {
         format!(
             "--log-level: {} is neither a level nor a filter",
             args.log_level
         )
-    })?;
+    })
+}
+
+/// Installs the process's only subscriber.
+pub fn init(args: &LogArgs) -> Result<()> {
     let builder = tracing_subscriber::fmt()
-        .with_env_filter(filter)
+        .with_env_filter(parse_filter(args)?)
         // Reporting that the log cannot be written, as on a full disk, would panic.
         .log_internal_errors(false)
         .with_writer(|| Stderr);

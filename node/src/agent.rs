@@ -150,7 +150,7 @@ impl Agent {
         kernel_settings::apply();
         crate::halt::save_dns_address(&config);
         let machine = Machine::read(&config.data_dir);
-        node_resources::enforcement::check(&config, &machine)?;
+        node_resources::enforcement::check(&config.kubelet, config.settings.is_some(), &machine)?;
         let registrar = Registrar::new(
             client.clone(),
             config.clone(),

@@ -55,4 +55,4 @@ pub use node_network::{
     serve_cluster_dns,
 };
 pub use offline::has_stored_pods;
-pub use preflight::{PreflightFailure, check_kernel, check_programs};
+pub use preflight::{PreflightFailure, check_kernel, check_programs, check_resources};

@@ -26,20 +26,25 @@ impl NodeKey {
     /// The file cannot be read, or there is none and it cannot be written.
     pub fn open(agent_dir: &Path) -> io::Result<Self> {
         let path = agent_dir.join(FILE);
-        let stored = match std::fs::read(&path) {
-            Ok(text) => hex::decode(text.trim_ascii()).ok(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => {
-                let message = format!("cannot read {}: {error}", path.display());
-                return Err(io::Error::new(error.kind(), message));
-            }
-        };
-        let stored = stored.and_then(|seed| <[u8; 32]>::try_from(seed).ok());
+        let stored = stored_seed(&path)?;
         let seed = stored.unwrap_or_else(rand::random);
         if stored.is_none() {
             atomic_file::write_private(&path, hex::encode(seed) + "\n")?;
         }
-        let pair = Ed25519KeyPair::from_seed_unchecked(&seed);
+        Self::from_seed(&seed)
+    }
+
+    /// Returns the public key for a preflight check, and writes nothing. A machine without a key gets one that no Node has.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn expected_public(agent_dir: &Path) -> io::Result<String> {
+        let seed = stored_seed(&agent_dir.join(FILE))?.unwrap_or_else(rand::random);
+        Ok(Self::from_seed(&seed)?.public())
+    }
+
+    fn from_seed(seed: &[u8; 32]) -> io::Result<Self> {
+        let pair = Ed25519KeyPair::from_seed_unchecked(seed);
         pair.map(Self).map_err(io::Error::other)
     }
 
@@ -63,6 +68,18 @@ impl NodeKey {
     }
 }
 
+fn stored_seed(path: &Path) -> io::Result<Option<[u8; 32]>> {
+    let stored = match std::fs::read(path) {
+        Ok(text) => hex::decode(text.trim_ascii()).ok(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        Err(error) => {
+            let message = format!("cannot read {}: {error}", path.display());
+            return Err(io::Error::new(error.kind(), message));
+        }
+    };
+    Ok(stored.and_then(|seed| <[u8; 32]>::try_from(seed).ok()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -72,6 +89,10 @@ mod tests {
         let [first, second] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let public = |directory: &Path| NodeKey::open(directory).unwrap().public();
         assert_eq!(public(first.path()), public(first.path()));
+        let expected = |directory: &Path| NodeKey::expected_public(directory).unwrap();
+        assert_eq!(expected(first.path()), public(first.path()));
+        assert_ne!(expected(second.path()), public(first.path()));
+        assert!(!second.path().join(FILE).exists());
         assert_ne!(public(first.path()), public(second.path()));
     }
 }

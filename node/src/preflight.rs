@@ -4,8 +4,10 @@
 
 use std::path::Path;
 
+use node_core::config::KubeletConfig;
 use node_io::find_program;
 use node_network::missing_modules;
+use node_resources::machine::Machine;
 use node_runtime::containerd::{SHIM, cni_bin_dir, has_overlayfs};
 
 /// The oldest kernel with `openat2`, by which volumes are opened.
@@ -77,6 +79,23 @@ pub fn check_programs(own_runtime: bool, iptables: bool) -> Vec<PreflightFailure
         ));
     }
     found
+}
+
+/// Checks the reservations and CPU settings against this machine, as the start of the agent does.
+pub fn check_resources(
+    kubelet: &KubeletConfig,
+    is_master: bool,
+    agent_dir: &Path,
+) -> Option<PreflightFailure> {
+    // The start creates the directory on the filesystem of its nearest parent.
+    let mut folders = agent_dir.ancestors();
+    let existing = folders.find(|folder| !matches!(folder.try_exists(), Ok(false)));
+    let machine = Machine::read(existing.unwrap_or(agent_dir));
+    let error = node_resources::enforcement::check(kubelet, is_master, &machine).err()?;
+    Some(PreflightFailure::fatal(
+        error.to_string(),
+        "correct that setting",
+    ))
 }
 
 /// Checks the kernel's version, cgroup controllers and modules. Needs root.

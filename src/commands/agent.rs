@@ -70,7 +70,7 @@ pub async fn run(args: AgentArgs) -> Result<()> {
     }
 }
 
-fn token(args: &AgentArgs) -> Result<Option<TokenSource>> {
+pub(super) fn token(args: &AgentArgs) -> Result<Option<TokenSource>> {
     let token = Token::from_flag(args.token.as_deref()).context("--token")?;
     Ok(token.map(|token| match token {
         Token::Generated(token) => TokenSource::Given(token.into()),

@@ -2,11 +2,13 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use admin::errors::describe;
 use installer::check::{Listener, Options};
 use node::PreflightFailure;
 
 use crate::cli::install::Role;
 use crate::cli::network::Addresses;
+use crate::logging::parse_filter;
 
 pub fn options(role: &Role) -> Options {
     let (advertise_address, node_ip, settings) = match role {
@@ -30,6 +32,10 @@ pub fn options(role: &Role) -> Options {
         }
         Role::Agent(_) | Role::Witness(_) => (Vec::new(), None),
     };
+    let server = match role {
+        Role::Server(args) => Some(args),
+        Role::Agent(_) | Role::Witness(_) => None,
+    };
     Options {
         role: role.options(),
         advertise_address,
@@ -41,6 +47,20 @@ pub fn options(role: &Role) -> Options {
         address_error,
         security: security(role),
         addons: addons(role),
+        master: server.map(|args| args.master_options()),
+        flag_error: flag_error(role),
+        kubeconfig_copy: server.and_then(|args| Some(args.kubeconfig.file()?.path)),
+        audit_log: server.and_then(|args| args.audit.audit_log_path.clone()),
+    }
+}
+
+fn flag_error(role: &Role) -> Option<anyhow::Error> {
+    match role {
+        Role::Server(args) => parse_filter(&args.log).err(),
+        Role::Agent(args) => parse_filter(&args.log)
+            .err()
+            .or_else(|| super::agent::token(args).err()),
+        Role::Witness(_) => None,
     }
 }
 
@@ -94,8 +114,9 @@ fn security(role: &Role) -> Vec<PreflightFailure> {
     let Role::Server(args) = role else {
         return Vec::new();
     };
-    let failure =
-        |error| PreflightFailure::fatal(format!("{error:#}"), "correct the flag or its file");
+    let failure = |error: anyhow::Error| {
+        PreflightFailure::fatal(describe(&error), "correct the flag or its file")
+    };
     let warning = |text| PreflightFailure::warning(text, "correct or remove it");
     let (mut args, mut found) = (args.clone(), Vec::new());
     let s3 = &mut args.snapshots.s3;

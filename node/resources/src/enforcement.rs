@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use node_core::config::AgentConfig;
+use node_core::config::KubeletConfig;
 use node_core::error::AgentError;
 use node_core::tasks::Tasks;
 
@@ -12,11 +12,16 @@ use crate::machine::Machine;
 use crate::{cgroups, cpu_manager, cpu_reconcile};
 
 /// Rejects reservations and CPU settings that the machine cannot meet.
-pub fn check(config: &AgentConfig, machine: &Machine) -> Result<(), AgentError> {
-    let reservations = Reservations::of(config, machine);
-    let cpus = cpu_manager::check(&config.kubelet, reservations.total().cpu_millis);
+pub fn check(
+    kubelet: &KubeletConfig,
+    is_master: bool,
+    machine: &Machine,
+) -> Result<(), AgentError> {
+    let capacity = Reserve::capacity(machine);
+    let reservations = Reservations::new(kubelet, capacity, is_master);
+    let cpus = cpu_manager::check(kubelet, reservations.total().cpu_millis);
     cpus.map_err(|error| AgentError::Resources(error.into()))?;
-    let amounts = reservations.check(Reserve::capacity(machine));
+    let amounts = reservations.check(capacity);
     amounts.map_err(|error| AgentError::Resources(error.into()))
 }
 

@@ -2,14 +2,18 @@
 //!
 //! Upstream: `cmd/kubeadm/app/preflight`.
 
+mod cluster;
 mod firewall;
 mod master;
 mod network;
+mod paths;
 mod ports;
 mod token;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 
+use admin::errors::describe;
 use anyhow::{Result, ensure};
 use cluster_settings::ClusterSettings;
 use file_util::disk_space::DiskSpace;
@@ -48,20 +52,40 @@ pub struct Options {
     pub security: Vec<PreflightFailure>,
     /// The findings of the check `add-ons`, or `None` if no flag names an add-on that needs a file.
     pub addons: Option<Vec<PreflightFailure>>,
+    /// The flags with which a master founds or joins a cluster, or `None` for another role.
+    pub master: Option<masters::Options>,
+    /// Why the start would reject `--log-level`, or an agent's `--token`.
+    pub flag_error: Option<anyhow::Error>,
+    /// The file of `--write-kubeconfig`.
+    pub kubeconfig_copy: Option<PathBuf>,
+    /// The value of `--audit-log-path`.
+    pub audit_log: Option<PathBuf>,
+}
+
+impl Options {
+    /// The address at which the store listens for other members, if it does.
+    fn peer_address(&self) -> Option<SocketAddr> {
+        let mut listeners = self.listeners.iter();
+        let &(_, address, port) = listeners.find(|(flag, ..)| *flag == "store-peer-port")?;
+        Some(SocketAddr::new(address, port))
+    }
 }
 
 type Check = fn(&Options) -> Vec<PreflightFailure>;
 
-const CHECKS: [(&str, Check); 10] = [
+const CHECKS: [(&str, Check); 13] = [
+    ("flags", flags),
     ("programs", programs),
     ("kernel", kernel),
     ("name", node_name),
     ("kubelet", kubelet),
+    ("resources", resources),
     ("registries", registries),
     ("credentials", credentials),
     ("address", address),
     ("ports", ports::check),
     ("firewall", firewall::check),
+    ("paths", paths::check),
     ("disk", disk),
 ];
 
@@ -83,7 +107,14 @@ pub async fn report_some(mut options: Options, all: bool, counts: fn(&str) -> bo
         let can_join = !role.has_begun() && !master.iter().any(|failure| failure.is_fatal);
         found.push(("master", master));
         if let Some(token) = role.token.as_deref().filter(|_| can_join) {
-            found.push(("token", token::check(role, url, token).await));
+            match token::check(role, url, token).await {
+                Ok(client) => {
+                    found.push(("token", Vec::new()));
+                    let answer = cluster::check(&options, client).await;
+                    found.extend(answer.map(|failures| ("cluster", failures)));
+                }
+                Err(failure) => found.push(("token", vec![failure])),
+            }
         } else if can_join && let Some(missing) = token::check_missing(role) {
             found.push(("token", vec![missing]));
         }
@@ -116,6 +147,17 @@ pub async fn report_some(mut options: Options, all: bool, counts: fn(&str) -> bo
         errors.join(", ")
     );
     Ok(())
+}
+
+fn flags(options: &Options) -> Vec<PreflightFailure> {
+    let peer_port = options.peer_address().map_or(0, |peer| peer.port());
+    let master = options.master.as_ref();
+    let of_master =
+        master.and_then(|master| masters::preflight::check_start(master, peer_port).err());
+    let errors = options.flag_error.iter().chain(&of_master);
+    errors
+        .map(|error| PreflightFailure::fatal(describe(error), "correct the flags"))
+        .collect()
 }
 
 fn programs(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
@@ -161,6 +203,12 @@ fn kubelet(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
     )
 }
 
+fn resources(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
+    let (is_master, agent_dir) = (role.service == Service::SERVER, role.data_dir.join("agent"));
+    let config = role.node.as_ref().map(|node| &node.kubelet.config);
+    Vec::from_iter(config.and_then(|config| node::check_resources(config, is_master, &agent_dir)))
+}
+
 fn registries(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
     let kubelet = role.node.as_ref().map(|node| &node.kubelet);
     let Some(kubelet) = kubelet.filter(|kubelet| kubelet.container_runtime_endpoint.is_none())
@@ -192,10 +240,7 @@ fn address(options: &Options) -> Vec<PreflightFailure> {
         _ => ("--advertise-address", options.advertise_address),
     };
     if let Some(error) = &options.address_error {
-        return vec![PreflightFailure::fatal(
-            format!("{error:#}"),
-            "correct the flag",
-        )];
+        return vec![PreflightFailure::fatal(describe(error), "correct the flag")];
     }
     if given.is_some() || options.address_search.find().is_some() {
         return Vec::new();

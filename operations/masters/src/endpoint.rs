@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::bundle::Bundle;
-use super::join::{JoinRequest, JoinResponse};
+use super::join::{DryRun, JoinRequest, JoinResponse};
 use super::member::{peer_url, runs};
 use super::{CertificatesApi, PATH, encryption, kubernetes_version, settings, witness};
 use crate::backups;
@@ -28,6 +28,15 @@ use crate::join_token::BootstrapToken;
 
 /// The prefix of the user name that a joining master's bootstrap token authenticates as.
 const JOINING_USER: &str = "system:bootstrap:";
+
+/// How a joining machine becomes a member of the store.
+enum Admission {
+    New,
+    /// An interrupted join has already added its member.
+    Resumed,
+    /// It replaces the member with this id, which never had a vote, so that nothing is lost.
+    Replacing(u64),
+}
 
 /// The handler of `/xebec/masters`, on each master.
 pub struct Masters {
@@ -178,17 +187,33 @@ impl Masters {
         }
     }
 
-    async fn join(&self, request: &ExtensionRequest<'_>) -> Result<Value, Status> {
-        let secret = token_secret(request)?;
-        let master: JoinRequest = serde_json::from_slice(&request.body)
-            .map_err(|error| Status::bad_request(error.to_string()))?;
+    /// Refuses a master whose settings, version or Node do not suit the cluster.
+    async fn check_join(
+        &self,
+        master: &JoinRequest,
+        headers: &http::HeaderMap,
+    ) -> Result<(), Status> {
         if master.name.is_empty() {
             return Err(Status::bad_request("a master needs a name"));
         }
         settings::check_join(&master.settings, &self.server)
             .map_err(|error| refused(error.to_string()))?;
         kubernetes_version::check_join(&self.store, &master.settings).await?;
-        super::node_name::check(&self.store, &master.name, request.headers).await?;
+        super::node_name::check(&self.store, &master.name, headers).await
+    }
+
+    async fn join(&self, request: &ExtensionRequest<'_>) -> Result<Value, Status> {
+        let secret = token_secret(request)?;
+        if let Ok(DryRun { dry_run: master }) = serde_json::from_slice::<DryRun>(&request.body) {
+            self.check_join(&master, request.headers).await?;
+            let members = self.members().await?;
+            self.admit(&members, &master.name, &master.peer_url, false)
+                .await?;
+            return Ok(json!({}));
+        }
+        let master: JoinRequest = serde_json::from_slice(&request.body)
+            .map_err(|error| Status::bad_request(error.to_string()))?;
+        self.check_join(&master, request.headers).await?;
         let members = self.add(&master.name, &master.peer_url, false).await?;
         let bundle = Bundle::read(&self.server).map_err(Status::internal_error)?;
         let encrypted =
@@ -258,7 +283,33 @@ impl Masters {
 
     /// Adds a member to the store, or reuses the member that an interrupted join added earlier. Returns all members.
     async fn add(&self, name: &str, url: &str, is_witness: bool) -> Result<Vec<Member>, Status> {
-        let (members, own) = (self.members().await?, self.store.status().member_id);
+        let members = self.members().await?;
+        let admission = self.admit(&members, name, url, is_witness).await?;
+        match admission {
+            Admission::New => {}
+            Admission::Resumed => return Ok(members),
+            Admission::Replacing(id) => {
+                self.store.member_remove(id).await.map_err(status)?;
+            }
+        }
+        let urls = vec![url.to_owned()];
+        let added = if is_witness {
+            self.store.member_add_witness(urls).await
+        } else {
+            self.store.member_add(urls, false).await
+        };
+        added.map(|(_, members)| members).map_err(status)
+    }
+
+    /// Decides whether a machine with this name and peer URL may join `members`. Changes nothing.
+    async fn admit(
+        &self,
+        members: &[Member],
+        name: &str,
+        url: &str,
+        is_witness: bool,
+    ) -> Result<Admission, Status> {
+        let own = self.store.status().member_id;
         if members
             .iter()
             .any(|member| member.id == own && member.peer_urls.is_empty())
@@ -276,7 +327,7 @@ impl Masters {
         if let Some(witness) = witness {
             let resumes = is_witness && witness.name.is_empty() && at_url(&witness);
             if resumes {
-                return Ok(members);
+                return Ok(Admission::Resumed);
             }
             if is_witness || held.is_some_and(|held| held.id == witness.id) {
                 return Err(refused(format!(
@@ -288,45 +339,27 @@ impl Masters {
             }
         }
         match held {
-            None => {}
+            None => Ok(Admission::New),
             Some(_) if is_witness => {
-                return Err(refused("a master has this name or address: choose another"));
+                Err(refused("a master has this name or address: choose another"))
             }
-            Some(member) if member.name.is_empty() => return Ok(members),
-            Some(member) if runs(member).await => {
-                return Err(refused(format!(
-                    "a master {:?} runs at {}: give this one another name and address, or remove that one first with \
-                     `xebec member remove {:x}`",
-                    member.name,
-                    member.peer_urls.join(", "),
-                    member.id
-                )));
-            }
-            Some(member) if self.store.has_vote(member.id) => {
-                return Err(refused(format!(
-                    "there is a master {:?} already, at {}; if its data is lost, remove it first with `xebec member remove \
-                     {:x}`",
-                    member.name,
-                    member.peer_urls.join(", "),
-                    member.id
-                )));
-            }
-            Some(member) => {
-                // It never got so far as to vote: nothing is lost with it.
-                self.store
-                    .member_remove(member.id)
-                    .await
-                    .map(drop)
-                    .map_err(status)?;
-            }
+            Some(member) if member.name.is_empty() => Ok(Admission::Resumed),
+            Some(member) if runs(member).await => Err(refused(format!(
+                "a master {:?} runs at {}: give this one another name and address, or remove that one first with \
+                 `xebec member remove {:x}`",
+                member.name,
+                member.peer_urls.join(", "),
+                member.id
+            ))),
+            Some(member) if self.store.has_vote(member.id) => Err(refused(format!(
+                "there is a master {:?} already, at {}; if its data is lost, remove it first with `xebec member remove \
+                 {:x}`",
+                member.name,
+                member.peer_urls.join(", "),
+                member.id
+            ))),
+            Some(member) => Ok(Admission::Replacing(member.id)),
         }
-        let urls = vec![url.to_owned()];
-        let added = if is_witness {
-            self.store.member_add_witness(urls).await
-        } else {
-            self.store.member_add(urls, false).await
-        };
-        added.map(|(_, members)| members).map_err(status)
     }
 }
 

@@ -36,6 +36,25 @@ pub struct JoinRequest {
     pub settings: cluster_settings::Values,
 }
 
+impl JoinRequest {
+    pub(crate) fn new(options: &Options, name: &str, peer_url: String) -> Self {
+        let mut settings = options.settings.clone();
+        settings.insert(JOINING_VERSION.into(), crate::version::own().to_string());
+        Self {
+            name: name.to_owned(),
+            peer_url,
+            settings,
+        }
+    }
+}
+
+/// A join request that is only validated. It is nested, so that a master before 0.5 rejects it as malformed and adds no member.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct DryRun {
+    pub dry_run: JoinRequest,
+}
+
 /// The response to a master's join request.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -81,23 +100,41 @@ pub async fn begin(options: &Options, server: &Path, member: &Member<'_>) -> Res
     }
     let (directory, own) = (server.to_owned(), member.to_store_member());
     tokio::task::spawn_blocking(move || reset::adopt_restored(&directory, own)).await??;
-    let joined = Joined::read(server)?;
-    match (has_store, &options.join, joined) {
-        (true, _, Some(joined)) => Ok(joined.bootstrap()),
-        (true, _, None) => Ok(Bootstrap::Alone),
-        (false, Some(_), Some(joined)) if joined.complete && token.is_none() => {
+    match decide(options, server, token, has_store)? {
+        Start::Open(bootstrap) => Ok(bootstrap),
+        Start::Join(first, token) => {
+            LastStart::Joined.write(server)?;
+            let joined = join(options, &first, &token, server, member).await?;
             Ok(joined.bootstrap())
         }
+    }
+}
+
+/// What a master does at its start.
+pub(crate) enum Start {
+    Open(Bootstrap),
+    /// It joins at the master with this URL.
+    Join(String, Token),
+}
+
+/// Decides from the flags and the files in `server` whether this master must join. Changes nothing.
+pub(crate) fn decide(
+    options: &Options,
+    server: &Path,
+    token: Option<Token>,
+    has_store: bool,
+) -> Result<Start> {
+    let bootstrap = match (has_store, &options.join, Joined::read(server)?) {
+        (true, _, Some(joined)) => joined.bootstrap(),
+        (true, _, None) => Bootstrap::Alone,
+        (false, Some(_), Some(joined)) if joined.complete && token.is_none() => joined.bootstrap(),
         (false, Some(first), _) => {
             let token = token.context(
                 "--join needs --token: create one with `xebec token create --role server` on a master",
             )?;
-            LastStart::Joined.write(server)?;
-            Ok(join(options, first, &token, server, member)
-                .await?
-                .bootstrap())
+            return Ok(Start::Join(first.clone(), token));
         }
-        (false, None, Some(joined)) if joined.complete => Ok(joined.bootstrap()),
+        (false, None, Some(joined)) if joined.complete => joined.bootstrap(),
         (false, None, Some(_)) => bail!(
             "this master's join was interrupted: pass --join and --token again, or remove {}",
             server.display()
@@ -106,9 +143,18 @@ pub async fn begin(options: &Options, server: &Path, member: &Member<'_>) -> Res
             if let Some(Token::Generated(_)) = token {
                 bail!("--token needs --join: add --join https://MASTER:6443");
             }
-            Ok(Bootstrap::Alone)
+            Bootstrap::Alone
         }
-    }
+    };
+    Ok(Start::Open(bootstrap))
+}
+
+pub(crate) fn check_peer_port(port: u16) -> Result<()> {
+    ensure!(
+        port != 0,
+        "--store-peer-port cannot be 0 on a joining master: the other masters must connect to it"
+    );
+    Ok(())
 }
 
 impl Joined {
@@ -141,7 +187,7 @@ impl Joined {
 }
 
 /// Rejects a data directory that belongs to a different cluster than the token does, and leaves it unchanged.
-fn check_cluster(server: &Path, token: &JoinToken) -> Result<()> {
+pub(crate) fn check_cluster(server: &Path, token: &JoinToken) -> Result<()> {
     let read = |name: &str| std::fs::read_to_string(server.join("tls").join(name));
     let Ok(ca) = read("ca.crt") else {
         return Ok(());
@@ -168,18 +214,10 @@ pub async fn join(
     server: &Path,
     member: &Member<'_>,
 ) -> Result<Joined> {
-    ensure!(
-        member.peer_port != 0,
-        "--store-peer-port cannot be 0 on a joining master: the other masters must connect to it"
-    );
+    check_peer_port(member.peer_port)?;
     let first = first.trim_end_matches('/');
-    let mut settings = options.settings.clone();
-    settings.insert(JOINING_VERSION.into(), crate::version::own().to_string());
-    let request = JoinRequest {
-        name: member.name.to_owned(),
-        peer_url: peer_url(member.advertise_address, member.peer_port),
-        settings,
-    };
+    let url = peer_url(member.advertise_address, member.peer_port);
+    let request = JoinRequest::new(options, member.name, url);
     let node_key =
         (!options.disable_agent).then(|| node::NodeKey::open(&options.data_dir.join("agent")));
     let node_key = node_key.transpose()?.map(|key| key.public());

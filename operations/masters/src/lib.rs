@@ -38,6 +38,7 @@ mod node_name;
 mod options;
 mod peers;
 pub mod pre_shared;
+pub mod preflight;
 pub mod quorum;
 pub mod redundancy;
 mod rejoin;
@@ -66,6 +67,7 @@ pub use journal::JournalHost;
 pub use member::{
     Member, Timers, ended, failed_start, open, reset, socket_address, warn_about_two,
 };
+pub use node_name::is_taken as is_node_name_taken;
 pub use options::Options;
 pub use rejoin::request as request_rejoin;
 pub use reset::{Restore, reset as reset_store};

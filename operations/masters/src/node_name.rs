@@ -8,6 +8,14 @@ use raft_store::{KeyRange, RangeRequest, Store};
 /// The HTTP header that holds the node key of a joining master that runs a node.
 pub const HEADER: &str = "xebec-node-key";
 
+/// Returns whether `node` belongs to another machine than the one with the public `key`.
+pub fn is_taken(node: &Node, key: &str) -> bool {
+    match node::NodeKey::of(node) {
+        Some(owner) => key != owner,
+        None => corev1_helpers::is_node_ready(node),
+    }
+}
+
 pub async fn check(store: &Store, name: &str, headers: &HeaderMap) -> Result<(), Status> {
     let Some(key) = headers.get(HEADER) else {
         return Ok(());
@@ -22,11 +30,7 @@ pub async fn check(store: &Store, name: &str, headers: &HeaderMap) -> Result<(),
         return Ok(());
     };
     let node: Node = serde_json::from_slice(&stored.value).map_err(Status::internal_error)?;
-    let taken = match node::NodeKey::of(&node) {
-        Some(owner) => key != owner,
-        None => corev1_helpers::is_node_ready(&node),
-    };
-    if !taken {
+    if !is_taken(&node, key.to_str().unwrap_or_default()) {
         return Ok(());
     }
     let message = node::NameTaken(name.to_owned()).to_string();

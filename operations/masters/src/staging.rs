@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 const STAGING: &str = "staging";
 const NEW: &str = "staging/new";
-const PLAN: &str = "staging/plan.json";
+pub(crate) const PLAN: &str = "staging/plan.json";
 const REPLACED: &str = "replaced";
 
 #[derive(Serialize, Deserialize)]

@@ -89,7 +89,7 @@ impl Reservations {
 
     /// Computes the effective reservations. A resource that neither flag names gets its default; a named resource is reserved exactly as by
     /// a kubelet.
-    fn new(config: &KubeletConfig, capacity: Reserve, is_master: bool) -> Reservations {
+    pub(crate) fn new(config: &KubeletConfig, capacity: Reserve, is_master: bool) -> Reservations {
         let flags = [&config.system_reserved, &config.kube_reserved];
         let is_named = |resource| flags.iter().any(|flag| flag.value(resource).is_some());
         let [mut system, mut kube] = flags.map(Reserve::named);

@@ -7,7 +7,7 @@ use admin::errors::describe;
 use anyhow::{Context, Result, bail, ensure};
 use file_util::text_file;
 use k8s_openapi::api::authorization::v1::SelfSubjectAccessReview;
-use kube::Api;
+use kube::{Api, Client};
 use machine::service::Service;
 use masters::PATH;
 use masters::join_token::{self, JoinToken};
@@ -19,20 +19,27 @@ use crate::Role;
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-pub async fn check(role: &Role, url: &str, token: &str) -> Vec<PreflightFailure> {
+/// Returns a client with the accepted token, if one could be built.
+pub async fn check(
+    role: &Role,
+    url: &str,
+    token: &str,
+) -> Result<Option<Client>, PreflightFailure> {
     if let Some(token) = role.pre_shared_token() {
-        return Vec::from_iter(check_pre_shared(role, url, &token).await);
+        let token = check_pre_shared(role, url, &token).await?;
+        let client = tokio::time::timeout(TIMEOUT, connect(url, &token)).await;
+        return Ok(client.ok().and_then(|client| client.ok()));
     }
-    match tokio::time::timeout(TIMEOUT, verify(role, url.trim_end_matches('/'), token)).await {
-        Ok(Ok(())) => Vec::new(),
-        Ok(Err(error)) => vec![PreflightFailure::fatal(
+    match tokio::time::timeout(TIMEOUT, verify(role, url, token)).await {
+        Ok(Ok(client)) => Ok(Some(client)),
+        Ok(Err(error)) => Err(PreflightFailure::fatal(
             describe(&error),
             advice(role, &error),
-        )],
-        Err(_) => vec![PreflightFailure::warning(
+        )),
+        Err(_) => Err(PreflightFailure::warning(
             format!("{url} did not verify the token in time"),
             "run `xebec status` on that master",
-        )],
+        )),
     }
 }
 
@@ -79,8 +86,9 @@ async fn check_pre_shared(
     role: &Role,
     url: &str,
     token: &PreSharedToken,
-) -> Option<PreflightFailure> {
-    Some(match exchange(url, role.token_role(), token).await.err()? {
+) -> Result<JoinToken, PreflightFailure> {
+    let exchanged = exchange(url, role.token_role(), token).await;
+    exchanged.map_err(|error| match error {
         ExchangeError::Unavailable(why) => PreflightFailure::warning(
             format!("{url} cannot verify the token yet: {why}"),
             "start that master; this machine will wait for it",
@@ -95,8 +103,8 @@ async fn check_pre_shared(
     })
 }
 
-async fn verify(role: &Role, url: &str, token: &str) -> Result<()> {
-    let token: JoinToken = token.parse().context("--token")?;
+async fn connect(url: &str, token: &JoinToken) -> Result<Client> {
+    let url = url.trim_end_matches('/');
     // The secret goes only to a server whose CA the token names.
     let ca = node::cluster_ca(url, &token.ca_hash).await?;
     let client = TokenClient {
@@ -106,7 +114,12 @@ async fn verify(role: &Role, url: &str, token: &str) -> Result<()> {
         headers: Vec::new(),
         read_timeout: TIMEOUT,
     };
-    let client = client.build()?;
+    Ok(client.build()?)
+}
+
+async fn verify(role: &Role, url: &str, token: &str) -> Result<Client> {
+    let token: JoinToken = token.parse().context("--token")?;
+    let client = connect(url, &token).await?;
     let spec = match role.token_role() {
         join_token::Role::Agent => {
             json!({"resourceAttributes": {"verb": "create", "group": "certificates.k8s.io", "resource": "certificatesigningrequests"}})
@@ -119,7 +132,8 @@ async fn verify(role: &Role, url: &str, token: &str) -> Result<()> {
         }
     };
     let review: SelfSubjectAccessReview = serde_json::from_value(json!({"spec": spec}))?;
-    let review = match Api::all(client).create(&Default::default(), &review).await {
+    let reviews = Api::<SelfSubjectAccessReview>::all(client.clone());
+    let review = match reviews.create(&Default::default(), &review).await {
         Err(kube::Error::Api(status)) if status.code == 401 => bail!(EnrollError::UnknownToken),
         review => review?,
     };
@@ -127,5 +141,5 @@ async fn verify(role: &Role, url: &str, token: &str) -> Result<()> {
         review.status.is_some_and(|status| status.allowed),
         "the token is for another role"
     );
-    Ok(())
+    Ok(client)
 }

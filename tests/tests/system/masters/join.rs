@@ -94,7 +94,20 @@ fn machines_join_at_an_address_that_no_certificate_names() -> Result<()> {
     ready_nodes(&kubectl, 1)?;
 
     flags.extend([format!("--join=https://{alias}:6443"), create("server")?]);
-    let mut second = Machine::start(network.host(12)?, "server", "master-2", &flags)?;
+    let host = network.host(12)?;
+    let checked = run(
+        host.command(binary()?)
+            .args(["check", "server", "--data-dir=absent"])
+            .args(&flags),
+        "",
+    )?;
+    contains(&checked.stdout, "ok       cluster")?;
+    let members = kubectl.run("get --raw /xebec/masters")?;
+    anyhow::ensure!(
+        members.matches("peerURLs").count() == 1,
+        "the check added a member: {members}"
+    );
+    let mut second = Machine::start(host, "server", "master-2", &flags)?;
     let through_second = second.kubectl()?;
     eventually("the second master serves", WAIT_TIMEOUT, || {
         through_second.run("get node worker-1")

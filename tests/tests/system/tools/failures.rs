@@ -11,7 +11,7 @@ const NEW_TOKEN: &str = "xebec token create";
 /// The failures, each as the command, the cause that it must name, and its advice. Words in capitals are placeholders for values that the
 /// test knows only at run time.
 #[rustfmt::skip]
-const FAILURES: [(&str, &str, &str); 19] = [
+const FAILURES: [(&str, &str, &str); 28] = [
     ("check agent --server NOBODY --token TOKEN", "Connection refused", "correct the URL"),
     ("check agent --server http://127.0.0.1:6443 --token TOKEN", "not of the form https://HOST:6443", "correct the URL"),
     ("check agent --server MASTER --token FOREIGN", "token:", "name a master of the token's cluster"),
@@ -25,6 +25,15 @@ const FAILURES: [(&str, &str, &str); 19] = [
     ("check server --private-registry twice.yaml", "line 2, column 1: this key is set twice", "correct the file"),
     ("check server --node-name rpi_1 --image-credential-provider-config twice.yaml", "credentials:", "correct the file"),
     ("check server --datastore-endpoint x", "the datastore is embedded", "xebec import"),
+    ("check agent --server MASTER --token TOKEN --data-dir new --node-name taken", "belongs to another machine", "kubectl delete node taken"),
+    ("check server --join MASTER --token JOINING --data-dir new --node-name taken", "belongs to another machine", "kubectl delete node taken"),
+    ("check server --join MASTER --token JOINING --data-dir new --cluster-domain a.example", "has cluster.local, not a.example", "leave the flag out"),
+    ("check server --token JOINING --data-dir new", "--token needs --join", "add --join"),
+    ("check server --data-dir twice.yaml/data", "--data-dir: cannot write", "name another path"),
+    ("check server --write-kubeconfig etc", "cannot write etc: is a directory", "name another path"),
+    ("check server --audit-log-path /dev/null/audit.log", "--audit-log-path: cannot write", "name another path"),
+    ("check server --system-reserved memory=1Pi", "of memory, and the machine has", "reserve less"),
+    ("check server --log-level a=b", "neither a level nor a filter", "correct the flags"),
     ("status", "no cluster", "--kubeconfig"),
     ("token list --kubeconfig tenant", "secrets is forbidden", "cannot list resource"),
     ("kubeconfig --kubeconfig tenant", "is forbidden", "give the cluster a --name"),
@@ -44,6 +53,12 @@ fn each_failure_names_its_cause_and_the_advice_for_it() -> Result<()> {
     station.write("tenant", config.to_string())?;
     station.write("twice.yaml", "mirrors: {}\nmirrors: {}\n")?;
 
+    let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "taken", "annotations": {"xebec.io/node-key": "00"}}});
+    station.write("node.json", node.to_string())?;
+    let file = station.0.path().join("node.json");
+    kubectl.run(&format!("create -f {}", file.display()))?;
+
+    let joining = token(kubectl.kubeconfig(), &["create", "--role", "server"])?;
     let token = token(kubectl.kubeconfig(), &["create"])?;
     let (hash, secret) = token.trim().split_once("::").unwrap_or_default();
     let master = config["clusters"][0]["cluster"]["server"].as_str();
@@ -51,6 +66,7 @@ fn each_failure_names_its_cause_and_the_advice_for_it() -> Result<()> {
         ("NOBODY", format!("https://127.0.0.1:{}", free_port()?)),
         ("MASTER", master.unwrap_or_default().to_owned()),
         ("TOKEN", token.trim().to_owned()),
+        ("JOINING", joining.trim().to_owned()),
         ("FOREIGN", format!("K10{:064}::{secret}", 0)),
         ("LONG", format!("{}.example", "a".repeat(60))),
         ("UNKNOWN", format!("{hash}::abcdef.0123456789abcdef")),

@@ -1,0 +1,96 @@
+//! What would stop a master's start or its join, found by the same code without changing anything.
+
+use std::net::SocketAddr;
+
+use anyhow::Result;
+use http::header::CONTENT_TYPE;
+use raft_store::Bootstrap;
+
+use crate::join::{self, DryRun, JoinRequest, Start};
+use crate::join_token::Token;
+use crate::member::peer_url;
+use crate::{Options, PATH, node_name, peers, rejoin, staging};
+
+/// Returns whether a start would find no store. It is false if this user cannot tell, and while a restore or rejoin is under way.
+pub fn lacks_store(options: &Options) -> bool {
+    let server = options.data_dir.join("server");
+    ["store/store.json", staging::PLAN, rejoin::FILE]
+        .into_iter()
+        .all(|file| matches!(server.join(file).try_exists(), Ok(false)))
+}
+
+/// Rejects flags that contradict each other or the data directory.
+pub fn check_start(options: &Options, peer_port: u16) -> Result<()> {
+    let server = options.data_dir.join("server");
+    // The validation of the flags reports a malformed token.
+    let token = Token::from_flag(options.token.as_deref()).ok().flatten();
+    if let Some(Token::Generated(token)) = &token {
+        join::check_cluster(&server, token)?;
+    }
+    // The service may have a token that this process lacks.
+    if !lacks_store(options) || (options.join.is_some() && token.is_none()) {
+        return Ok(());
+    }
+    match join::decide(options, &server, token, false)? {
+        Start::Open(Bootstrap::Alone) => Ok(peers::refuse_second_cluster(&server)?),
+        Start::Open(_) => Ok(()),
+        Start::Join(..) => join::check_peer_port(peer_port),
+    }
+}
+
+/// Sends the join request as a dry run, and returns why the cluster would refuse it. A cluster that is unavailable, or whose master is
+/// older than 0.5, gives no reason.
+pub async fn join_rejection(
+    client: &kube::Client,
+    options: &Options,
+    name: &str,
+    peer: SocketAddr,
+) -> Option<String> {
+    let dry_run = JoinRequest::new(options, name, peer_url(peer.ip(), peer.port()));
+    let body = serde_json::to_vec(&DryRun { dry_run }).ok()?;
+    let mut request = http::Request::post(PATH).header(CONTENT_TYPE, "application/json");
+    if !options.disable_agent {
+        let key = node::NodeKey::expected_public(&options.data_dir.join("agent"));
+        request = request.header(node_name::HEADER, key.ok()?);
+    }
+    let request = request.body(body).ok()?;
+    match client.request::<serde_json::Value>(request).await {
+        Err(kube::Error::Api(status)) if status.code == 409 => Some(status.message.clone()),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dry_run_is_never_read_as_a_join_request() {
+        let dry_run = JoinRequest::new(&Options::default(), "a", "https://192.0.2.1:2380".into());
+        let real = serde_json::to_vec(&dry_run).unwrap();
+        let nested = serde_json::to_vec(&DryRun { dry_run }).unwrap();
+        assert!(serde_json::from_slice::<JoinRequest>(&nested).is_err());
+        assert!(serde_json::from_slice::<DryRun>(&real).is_err());
+    }
+
+    #[test]
+    fn flags_of_a_join_are_checked_only_while_there_is_no_store() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let options = |join: Option<&str>| Options {
+            data_dir: data_dir.path().to_owned(),
+            join: join.map(str::to_owned),
+            token: Some(format!("K10{:064}::abcdef.0123456789abcdef", 0)),
+            ..Options::default()
+        };
+        let (alone, joining) = (options(None), options(Some("https://192.0.2.1:6443")));
+        let error = |options: &Options| check_start(options, 0).unwrap_err().to_string();
+        assert!(error(&alone).starts_with("--token needs --join"));
+        assert!(error(&joining).starts_with("--store-peer-port cannot be 0"));
+        check_start(&joining, 2380).unwrap();
+
+        let store = data_dir.path().join("server/store/store.json");
+        file_util::atomic_file::write_private(&store, "{}").unwrap();
+        check_start(&alone, 0).unwrap();
+        check_start(&joining, 0).unwrap();
+    }
+}
