@@ -163,7 +163,8 @@ async fn open_volumes(agent: &Agent) -> Result<(Volumes, LocalVolumes), AgentErr
     let (client, recorder) = (agent.pods_client.clone(), agent.recorder.clone());
     let node = agent.registrar.seen.subscribe();
     let store = (!agent.config.self_fence).then(|| agent.store.clone());
-    let volumes = Volumes::open(directory, client, store, recorder, node, &agent.tasks.stop);
+    let (selinux, stop) = (agent.config.runtime.selinux, &agent.tasks.stop);
+    let volumes = Volumes::open(directory, client, store, recorder, node, selinux, stop);
     let volumes = volumes.map_err(AgentError::io(directory))?;
     volumes
         .drivers()

@@ -33,7 +33,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::driver::{Context, Drivers};
-use super::{Failure, OperationError, Ready, Tokens, blocking, host_path};
+use super::{Failure, OperationError, Ready, Tokens, blocking, host_path, selinux};
 use crate::request::Request;
 use policy::Policy;
 use publish::MountOperation;
@@ -62,6 +62,8 @@ pub(super) struct Claims {
     /// The CSIDriver objects.
     pub(super) policies: Store<CSIDriver>,
     pub(super) records: Records,
+    /// The host's SELinux contexts for containers; `None` if this node does not label containers.
+    pub(super) selinux_contexts: Option<String>,
     /// The `hostPath` PersistentVolumes that were read, by the pod's uid and its name for the volume.
     pub(super) host_paths: Mutex<HashMap<(String, String), HostPathVolume>>,
     pub(super) locks: VolumeLocks,
@@ -146,6 +148,11 @@ impl Claims {
             // What an earlier try may have left is the driver's to clean up, whatever comes of this one.
             begun: earlier.is_some(),
             ..Record::default()
+        };
+        record.volume_data.selinux_label = match &earlier {
+            // The volume may still be mounted with that label, also for other pods.
+            Some(earlier) => earlier.volume_data.selinux_label.clone(),
+            None => self.selinux_label(pod, &to_mount, &policy)?,
         };
         record.volume_data.in_tree &= earlier.is_none_or(|record| record.volume_data.in_tree);
         let must_attach = policy.attach && to_mount.claim.is_some();
@@ -259,7 +266,9 @@ impl Claims {
                 .then(|| record.volume_data.spec_name.clone()),
             is_device: record.volume_data.block,
             read_only: record.volume_data.read_only,
-            keeps_labels: record.volume_data.read_only || record.volume_data.driver == NFS,
+            keeps_labels: record.volume_data.read_only
+                || record.volume_data.driver == NFS
+                || !record.volume_data.selinux_label.is_empty(),
             group: record.volume_data.group,
             refresh_at: [record.refresh_at, record.expand_at]
                 .into_iter()
@@ -286,6 +295,22 @@ impl Claims {
             group: to_mount.group,
             ..VolumeData::default()
         }
+    }
+
+    /// Returns the SELinux label with which to mount the volume for the pod, or an empty string for none.
+    fn selinux_label(
+        &self,
+        pod: &Pod,
+        to_mount: &VolumeToMount,
+        policy: &Policy,
+    ) -> Result<String, Failure> {
+        let is_supported = policy.selinux_mount && to_mount.claim.is_some();
+        let Some(contexts) = self.selinux_contexts.as_deref().filter(|_| is_supported) else {
+            return Ok(String::new());
+        };
+        let (volume, modes) = (&to_mount.volume, &to_mount.modes);
+        let label = selinux::mount_label(pod, volume, modes, contexts, features::current());
+        label.map_err(|why| to_mount.rejected(&why.to_string()))
     }
 
     fn node_name(&self) -> String {

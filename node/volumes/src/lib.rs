@@ -26,7 +26,7 @@ mod pod_certificates;
 mod pod_size;
 mod release;
 mod request;
-pub mod selinux;
+mod selinux;
 mod subpath;
 mod tmpfs;
 mod tokens;
@@ -107,7 +107,8 @@ pub struct Mounted {
     pub devices: BTreeSet<String>,
     /// The names of the volumes that no container may write to.
     pub read_only: BTreeSet<String>,
-    /// The names of the volumes whose files keep their SELinux labels, since they are the host's, a server's, or read-only.
+    /// The names of the volumes whose files keep their SELinux labels, since they are the host's, a server's, read-only, or mounted
+    /// with a label.
     pub keep_labels: BTreeSet<String>,
     /// Groups that containers have because of their volumes.
     pub groups: BTreeSet<i64>,
@@ -128,13 +129,14 @@ pub struct Volumes {
 
 impl Volumes {
     /// Volumes below `agent_dir`, as an earlier run of the agent has left them. `node` is this node's object. `offline` gets the
-    /// certificates of pods, unless the node stores nothing for a start without masters.
+    /// certificates of pods, unless the node stores nothing for a start without masters. `selinux` is the flag `--selinux`.
     pub fn open(
         agent_dir: &Path,
         client: kube::Client,
         offline: Option<node_offline::Store>,
         recorder: Recorder,
         node: watch::Receiver<Arc<Node>>,
+        selinux: Option<bool>,
         stop: &CancellationToken,
     ) -> std::io::Result<Volumes> {
         let kubelet_dir = KubeletDir::open(agent_dir)?;
@@ -153,6 +155,8 @@ impl Volumes {
             drivers: drivers.clone(),
             policies: watch_csi_drivers(client.clone(), stop.clone()),
             records: claims::Records::load(claims::VolumePaths::new(&kubelet_dir)),
+            selinux_contexts: node_core::selinux::container_contexts()
+                .filter(|_| selinux != Some(false)),
             host_paths: Default::default(),
             locks: Default::default(),
             usage_cache: Default::default(),

@@ -1,55 +1,135 @@
-//! The SELinux label with which a pod's volume can be mounted as a whole, so that no file has to be labelled.
+//! The SELinux label with which a pod's volume is mounted as a whole, so that the runtime need not relabel its files. Pure.
 //!
 //! Upstream: `pkg/volume/util/selinux.go`.
 
-use k8s_openapi::api::core::v1::Pod;
-use node_core::selinux::container_contexts;
+use std::collections::BTreeSet;
+
+use features::{Features, Gate};
+use k8s_openapi::api::core::v1::{Pod, SELinuxOptions};
 use node_core::spec;
 
-/// Returns the SELinux label for the pod's files, or `None` if the kernel has no SELinux, the pod requests no label, or its containers'
-/// labels differ.
-pub(super) fn label(pod: &Pod) -> Option<String> {
-    file_label(pod, &container_contexts()?)
-}
+use crate::driver::AccessMode;
 
-/// Computes the SELinux label for a pod's files. `contexts` is the host's file of container contexts, with a line `file =
-/// "USER:ROLE:TYPE:LEVEL"`.
-fn file_label(pod: &Pod, contexts: &str) -> Option<String> {
-    let options = spec::security_context(pod)?.se_linux_options.as_ref()?;
-    let mut containers = spec::every_container(pod);
-    let differs = containers.any(|container| {
+/// The containers of a pod need different labels on one volume. The message is the kubelet's.
+#[derive(Debug, thiserror::Error)]
+#[error("multiple SELinux labels found: {}", .0.join(","))]
+pub(super) struct MultipleLabels(Vec<String>);
+
+/// Returns the label with which to mount a PersistentVolume whose driver supports that, or an empty string if the runtime relabels it.
+///
+/// `volume` is the volume's name in the pod. `contexts` is the host's file of container contexts.
+pub(super) fn mount_label(
+    pod: &Pod,
+    volume: &str,
+    modes: &[AccessMode],
+    contexts: &str,
+    features: Features,
+) -> Result<String, MultipleLabels> {
+    let of_pod = spec::security_context(pod);
+    let policy = of_pod.and_then(|context| context.se_linux_change_policy.as_deref());
+    let is_supported =
+        features.enabled(Gate::SELinuxMount) || matches!(modes, [AccessMode::ReadWriteOncePod]);
+    if !is_supported || policy == Some("Recursive") {
+        return Ok(String::new());
+    }
+    let inherited = of_pod.and_then(|context| context.se_linux_options.as_ref());
+    let mut labels = BTreeSet::new();
+    for container in spec::every_container(pod) {
+        let mut mounts = container.volume_mounts.iter().flatten();
         let own = container.security_context.as_ref();
         let own = own.and_then(|context| context.se_linux_options.as_ref());
-        own.is_some_and(|own| own != options)
-    });
+        if mounts.any(|mount| mount.name == volume)
+            && let Some(options) = own.or(inherited)
+        {
+            labels.insert(file_label(options, contexts).unwrap_or_default());
+        }
+    }
+    if labels.len() > 1 {
+        return Err(MultipleLabels(labels.into_iter().collect()));
+    }
+    Ok(labels.pop_first().unwrap_or_default())
+}
+
+/// Returns the label of a container's files, or `None` if the runtime chooses the level. `contexts` has a line
+/// `file = "USER:ROLE:TYPE:LEVEL"` with the defaults.
+fn file_label(options: &SELinuxOptions, contexts: &str) -> Option<String> {
+    let level = options.level.as_deref().filter(|level| !level.is_empty())?;
     let mut lines = contexts.lines().filter_map(|line| line.split_once('='));
-    let (_, usual) = lines.find(|(key, _)| key.trim() == "file")?;
-    let usual = usual.trim().trim_matches('"');
-    let [user, role, type_, level] = usual.splitn(4, ':').collect::<Vec<_>>().try_into().ok()?;
-    let user = options.user.as_deref().unwrap_or(user);
-    let level = options.level.as_deref().unwrap_or(level);
-    (!differs).then(|| format!("{user}:{role}:{type_}:{level}"))
+    let (_, default) = lines.find(|(key, _)| key.trim() == "file")?;
+    let mut parts = default.trim().trim_matches('"').split(':');
+    let (default_user, role, type_) = (parts.next()?, parts.next()?, parts.next()?);
+    let user = options.user.as_deref().filter(|user| !user.is_empty());
+    let user = user.unwrap_or(default_user);
+    Some(format!("{user}:{role}:{type_}:{level}"))
 }
 
 #[cfg(test)]
 mod tests {
+    use features::KubernetesVersion;
     use serde_json::{Value, json};
 
     use super::*;
 
+    const CONTEXTS: &str = "process = \"u:system_r:container_t:s0\"\nfile = \"u:r:t:s0\"\n";
+
+    fn level(level: &str) -> Value {
+        json!({"seLinuxOptions": {"level": level}})
+    }
+
+    /// Decides for a pod with a container that mounts the volume for each of `containers`, and one that does not mount it.
+    fn decide(of_pod: &Value, containers: &[Value], mode: AccessMode, gate: bool) -> String {
+        let mounts = json!([{"name": "data", "mountPath": "/data"}]);
+        let mut all = vec![json!({"name": "other", "securityContext": level("s0:c9")})];
+        for context in containers {
+            all.push(json!({"name": "c", "securityContext": context, "volumeMounts": mounts}));
+        }
+        let pod = json!({"spec": {"securityContext": of_pod, "containers": all}});
+        let pod: Pod = serde_json::from_value(pod).expect("a pod");
+        let features = Features::of(KubernetesVersion::V1_37).with(Gate::SELinuxMount, gate);
+        let label = mount_label(&pod, "data", &[mode], CONTEXTS, features);
+        label.unwrap_or_else(|error| error.to_string())
+    }
+
     #[test]
-    fn files_of_a_pod_get_its_selinux_level() {
-        let contexts = "process = \"system_u:system_r:container_t:s0\"\nfile = \"system_u:object_r:container_file_t:s0\"\n";
-        let check = |pod: Value, container: Value, expect: Option<&str>| {
-            let spec = json!({"securityContext": pod, "containers": [{"name": "c", "securityContext": container}]});
-            let pod = serde_json::from_value(json!({"spec": spec})).expect("a pod");
-            assert_eq!(file_label(&pod, contexts).as_deref(), expect);
-        };
-        let level = |level: &str| json!({"seLinuxOptions": {"level": level}});
-        check(json!({}), json!({}), None);
-        let expect = Some("system_u:object_r:container_file_t:s0:c1,c2");
-        check(level("s0:c1,c2"), json!({}), expect);
-        check(level("s0:c1,c2"), level("s0:c1,c2"), expect);
-        check(level("s0:c1,c2"), level("s0:c3"), None);
+    fn the_containers_that_mount_a_volume_determine_its_label() {
+        let none = || json!({});
+        let user = json!({"seLinuxOptions": {"user": "v", "type": "spc_t", "level": "s0"}});
+        let no_level = json!({"seLinuxOptions": {"type": "spc_t"}});
+        let multiple = "multiple SELinux labels found: u:r:t:s0:c1,u:r:t:s0:c2";
+        for (of_pod, containers, expect) in [
+            (none(), vec![none()], ""),
+            (no_level, vec![none()], ""),
+            (level("s0:c1"), vec![], ""),
+            (level("s0:c1,c2"), vec![none()], "u:r:t:s0:c1,c2"),
+            (level("s0:c1"), vec![level("s0:c2")], "u:r:t:s0:c2"),
+            (level("s0:c1"), vec![none(), level("s0:c1")], "u:r:t:s0:c1"),
+            (none(), vec![none(), level("s0:c1")], "u:r:t:s0:c1"),
+            (user, vec![none()], "v:r:t:s0"),
+            (level("s0:c1"), vec![none(), level("s0:c2")], multiple),
+        ] {
+            let found = decide(&of_pod, &containers, AccessMode::ReadWriteOnce, true);
+            assert_eq!(found, expect, "{of_pod} {containers:?}");
+        }
+    }
+
+    #[test]
+    fn the_policy_the_access_mode_and_the_gate_decide_whether_the_label_is_used() {
+        for (policy, mode, gate, expect) in [
+            (None, AccessMode::ReadWriteMany, true, "u:r:t:s0"),
+            (None, AccessMode::ReadWriteOnce, false, ""),
+            (None, AccessMode::ReadWriteOncePod, false, "u:r:t:s0"),
+            (
+                Some("MountOption"),
+                AccessMode::ReadWriteOnce,
+                true,
+                "u:r:t:s0",
+            ),
+            (Some("Recursive"), AccessMode::ReadWriteOnce, true, ""),
+            (Some("Recursive"), AccessMode::ReadWriteOncePod, false, ""),
+        ] {
+            let of_pod = json!({"seLinuxChangePolicy": policy});
+            let found = decide(&of_pod, &[level("s0")], mode, gate);
+            assert_eq!(found, expect, "{policy:?} {mode:?} {gate}");
+        }
     }
 }

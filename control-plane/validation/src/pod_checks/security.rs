@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use api_machinery::versions::since;
 use api_machinery::{FieldError, FieldPath, ObjectExt, as_internal};
-use features::KubernetesVersion;
+use features::{Gate, KubernetesVersion};
 use serde_json::Value;
 
 use super::context::{PodContext, each_container};
@@ -61,13 +61,14 @@ pub(super) fn of_pod(pod_context: &PodContext<'_>, path: &FieldPath<'_>, errors:
         path,
         errors,
     );
-    // The other policy waits for a release that turns it on; who has one may keep it.
+    // Without the gate, an object that already has a policy must remain updatable.
     let old = pod_context
         .old
         .and_then(|old| old.field(&["securityContext", "seLinuxChangePolicy"]));
-    let policies: &[&str] = match old {
-        Some(_) => &["MountOption", "Recursive"],
-        None => &["Recursive"],
+    let policies: &[&str] = if old.is_some() || features::enabled(Gate::SELinuxMount) {
+        &["MountOption", "Recursive"]
+    } else {
+        &["Recursive"]
     };
     one_of_if_set(context, "seLinuxChangePolicy", policies, path, errors);
 }

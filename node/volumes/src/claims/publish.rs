@@ -21,7 +21,7 @@ use super::records::Record;
 use super::volume_to_mount::VolumeToMount;
 use super::{Claims, LOCAL_PATH, expansion};
 use crate::driver::{AccessMode, Capabilities, Context, Driver, Target, VolumeUse};
-use crate::{Failure, OperationError, blocking, ownership, selinux};
+use crate::{Failure, OperationError, blocking, ownership};
 
 /// The interval at which a volume is published again for a driver that requests it, as with the kubelet.
 const REPUBLISH: SignedDuration = SignedDuration::from_mins(1);
@@ -97,6 +97,7 @@ impl MountOperation {
                 "volume uses the ReadWriteOncePod access mode and is already in use by another pod";
             return Err(self.to_mount.failed("MountVolume.SetUp", why));
         }
+        self.resolve_selinux_conflict(&name).await?;
         let driver = self.driver(staging_step)?;
         let capabilities = driver.capabilities().await;
         let capabilities =
@@ -114,6 +115,24 @@ impl MountOperation {
         self.apply_fs_group(capabilities).await?;
         let expand_at = self.expand(&*driver, capabilities).await?;
         self.saved(expand_at)
+    }
+
+    /// Fails while another pod has the volume with another SELinux label, since all mounts of a file system share one. A volume that is
+    /// only staged with another label is unstaged. The caller holds the volume's lock.
+    async fn resolve_selinux_conflict(&self, unique_name: &str) -> Result<(), Failure> {
+        let (records, label) = (&self.claims.records, &self.record.volume_data.selinux_label);
+        if let Some(other) = records.conflicting_label(unique_name, spec::uid(&self.pod), label) {
+            let volume = &self.to_mount.spec_name;
+            let why =
+                format!("conflicting SELinux labels of volume {volume}: {other:?} and {label:?}");
+            return Err(self.to_mount.rejected(&why));
+        }
+        let staged = records.staged(unique_name);
+        if staged.is_some_and(|staged| staged.selinux_label != *label) {
+            let unstaged = self.claims.unstage_locked(unique_name).await;
+            unstaged.map_err(|why| self.to_mount.failed(self.steps().0, why))?;
+        }
+        Ok(())
     }
 
     /// Asks the driver again for a volume that the pod has, or expands the volume, or both.
@@ -162,11 +181,10 @@ impl MountOperation {
         if self.to_mount.read_only && self.to_mount.source.driver == LOCAL_PATH {
             volume.add_flag("ro".into());
         }
-        if self.policy.selinux_mount
-            && self.to_mount.modes == [AccessMode::ReadWriteOncePod]
-            && let Some(label) = selinux::label(&self.pod)
-        {
-            volume.add_flag(format!("context=\"{label}\""));
+        let label = &self.record.volume_data.selinux_label;
+        if !label.is_empty() {
+            // The label comes from the pod, and may contain commas and quotes.
+            volume.add_flag(format!("context={label:?}"));
         }
         volume
     }

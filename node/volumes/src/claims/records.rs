@@ -113,6 +113,24 @@ impl Records {
         users.map(|((uid, _), _)| uid.clone()).collect()
     }
 
+    /// Returns the SELinux label with which another pod may have the volume, if it differs from `label`.
+    pub(super) fn conflicting_label(
+        &self,
+        unique_name: &str,
+        pod_uid: &str,
+        label: &str,
+    ) -> Option<String> {
+        let state = self.state.lock();
+        let others = state
+            .pods
+            .iter()
+            .filter(|((uid, _), record)| record.begun && uid != pod_uid);
+        let mut others = others.map(|(_, record)| &record.volume_data);
+        let found =
+            others.find(|data| data.selinux_label != label && data.unique_name() == unique_name);
+        found.map(|data| data.selinux_label.clone())
+    }
+
     /// Whether any pod has the volume now.
     pub(super) fn is_published(&self, unique_name: &str) -> bool {
         let state = self.state.lock();

@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 
 use super::*;
-use crate::driver::{Capabilities, Driver, NodeInfo, Result, Target, Usage, VolumeUse};
+use crate::driver::{AccessType, Capabilities, Driver, NodeInfo, Result, Target, Usage, VolumeUse};
 use crate::kubelet_dir::KubeletDir;
 
 const DRIVER: &str = "disks.example";
@@ -26,6 +26,15 @@ struct Fake {
     /// A semaphore from which each publish call must get a permit.
     locks: Semaphore,
     data: std::path::PathBuf,
+}
+
+/// Describes a call by its name, the volume's handle and the mount flags.
+fn call(name: &str, volume: &VolumeUse) -> String {
+    let mut words = vec![name.to_owned(), volume.handle.clone()];
+    if let AccessType::Mount { flags, .. } = &volume.access_type {
+        words.extend_from_slice(flags);
+    }
+    words.join(" ")
 }
 
 #[async_trait]
@@ -43,7 +52,7 @@ impl Driver for Fake {
 
     async fn stage(&self, volume: &VolumeUse, staging: &Path) -> Result<()> {
         assert!(staging.is_dir(), "it must exist");
-        self.calls.lock().push(format!("stage {}", volume.handle));
+        self.calls.lock().push(call("stage", volume));
         self.prefix.lock().clone().map_or(Ok(()), Err)
     }
 
@@ -54,7 +63,7 @@ impl Driver for Fake {
 
     async fn publish(&self, volume: &VolumeUse, target: &Target) -> Result<()> {
         self.locks.acquire().await.expect("open").forget();
-        self.calls.lock().push(format!("publish {}", volume.handle));
+        self.calls.lock().push(call("publish", volume));
         std::fs::create_dir_all(&target.path).expect("made");
         mounts::bind(&self.data, &target.path, target.read_only).map_err(Status::from)
     }
@@ -110,7 +119,8 @@ async fn api(
 fn agent(directory: &Path, driver: &Arc<Fake>) -> Arc<Claims> {
     let client = kube::Client::new(tower::service_fn(api), "default");
     let (policies, mut writer) = reflector::store();
-    let driver_object = json!({"metadata": {"name": DRIVER}, "spec": {"attachRequired": false}});
+    let driver_spec = json!({"attachRequired": false, "seLinuxMount": true});
+    let driver_object = json!({"metadata": {"name": DRIVER}, "spec": driver_spec});
     for event in [
         Event::Init,
         Event::InitApply(object(driver_object)),
@@ -129,6 +139,7 @@ fn agent(directory: &Path, driver: &Arc<Fake>) -> Arc<Claims> {
         drivers,
         policies,
         records: Records::load(VolumePaths::new(&KubeletDir::at(directory))),
+        selinux_contexts: Some("file = \"u:r:t:s0\"".into()),
         host_paths: Mutex::default(),
         locks: VolumeLocks::default(),
         usage_cache: UsageCache::default(),
@@ -160,13 +171,28 @@ impl Fixture {
     }
 
     async fn mount_volume(&self, pod: &str, volume: &str) -> std::result::Result<Ready, String> {
+        self.mount_with_level(pod, volume, None).await
+    }
+
+    /// Mounts the volume for a pod that has this SELinux level.
+    async fn mount_with_level(
+        &self,
+        pod: &str,
+        volume: &str,
+        level: Option<&str>,
+    ) -> std::result::Result<Ready, String> {
         let claim = json!({
             "metadata": {"name": volume, "uid": volume},
             "spec": {"volumeName": volume},
             "status": {"phase": "Bound"},
         });
-        let pod_object: Pod =
-            object(json!({"metadata": {"namespace": "ns", "name": pod, "uid": pod}}));
+        let pod_object: Pod = object(json!({
+            "metadata": {"namespace": "ns", "name": pod, "uid": pod},
+            "spec": {
+                "securityContext": {"seLinuxOptions": {"level": level}},
+                "containers": [{"name": "c", "volumeMounts": [{"name": "data", "mountPath": "/data"}]}],
+            },
+        }));
         let to_mount: Volume =
             object(json!({"name": "data", "persistentVolumeClaim": {"claimName": volume}}));
         let claim = Some(Arc::new(object(claim)));
@@ -264,6 +290,41 @@ async fn read_write_once_pod_volume_is_refused_to_a_second_pod() {
     assert_eq!(refused, expect);
     fixture.claims.tear_down("a").await.expect("unpublished");
     fixture.mount_volume("b", "alone").await.expect("free");
+}
+
+#[tokio::test]
+async fn a_volume_is_mounted_with_one_selinux_label_at_a_time() {
+    let Some(mut fixture) = Fixture::new() else {
+        return;
+    };
+    features::set(features::Features::of(features::KubernetesVersion::V1_37));
+    let first = fixture.mount_with_level("a", "disk", Some("s0:c1")).await;
+    assert!(first.expect("ready").keeps_labels);
+    let calls = [
+        r#"stage disk context="u:r:t:s0:c1""#,
+        r#"publish disk context="u:r:t:s0:c1""#,
+    ];
+    fixture.calls(&calls).await;
+    fixture.claims = agent(fixture.directory.path(), &fixture.driver);
+    let again = fixture.mount_with_level("a", "disk", Some("s0:c1")).await;
+    assert!(again.expect("ready").keeps_labels);
+    let refused = fixture.mount_with_level("b", "disk", Some("s0:c2")).await;
+    let refused = refused.expect_err("a conflict");
+    let why = r#"conflicting SELinux labels of volume disk: "u:r:t:s0:c1" and "u:r:t:s0:c2""#;
+    assert!(refused.ends_with(why), "{refused}");
+    fixture.claims.tear_down("a").await.expect("unpublished");
+    let second = fixture.mount_with_level("b", "disk", Some("s0:c2")).await;
+    assert!(second.expect("free").keeps_labels);
+    let calls = [
+        "unpublish disk",
+        "unstage disk",
+        r#"stage disk context="u:r:t:s0:c2""#,
+        r#"publish disk context="u:r:t:s0:c2""#,
+    ];
+    fixture.calls(&calls).await;
+    let unlabelled = fixture.mount_volume("c", "other").await;
+    assert!(!unlabelled.expect("ready").keeps_labels);
+    fixture.calls(&["stage other", "publish other"]).await;
 }
 
 #[tokio::test]

@@ -89,6 +89,11 @@ impl Claims {
     async fn unstage(&self, unique_name: &str) -> Result<(), OperationError> {
         let lock = self.locks.of(unique_name);
         let _guard = lock.lock().await;
+        self.unstage_locked(unique_name).await
+    }
+
+    /// Unstages the volume unless a pod uses it. The caller holds the volume's lock.
+    pub(super) async fn unstage_locked(&self, unique_name: &str) -> Result<(), OperationError> {
         let staged = self.records.staged(unique_name);
         let Some(volume_data) = staged.filter(|_| self.records.users(unique_name).is_empty())
         else {

@@ -40,6 +40,12 @@ pub(super) struct VolumeData {
     #[serde(rename = "attachmentID")]
     pub(super) attachment: String,
     pub(super) node_name: String,
+    /// The label in the mount option `context`; empty if the volume is mounted without one.
+    #[serde(
+        rename = "seLinuxMountContext",
+        skip_serializing_if = "String::is_empty"
+    )]
+    pub(super) selinux_label: String,
     /// The pod's own name for the volume. The kubelet's file has neither this field nor the following ones.
     pub(super) volume: String,
     /// The claim, in the pod's namespace.
@@ -71,24 +77,31 @@ impl VolumeData {
 
     /// Returns the volume data that the kubelet writes beside the mount point in a pod.
     fn as_published(&self) -> Value {
-        json!({
+        self.with_selinux_label(json!({
             "specVolID": self.spec_name,
             "volumeHandle": self.handle,
             "driverName": self.driver,
             "nodeName": self.node_name,
             "attachmentID": self.attachment,
             "volumeLifecycleMode": if self.claim.is_empty() { "Ephemeral" } else { "Persistent" },
-        })
+        }))
     }
 
     /// Returns the volume data that is needed to unstage a file system.
     fn as_staged(&self) -> Value {
-        json!({
+        self.with_selinux_label(json!({
             "specVolID": self.spec_name,
             "volumeHandle": self.handle,
             "driverName": self.driver,
             "attachmentID": self.attachment,
-        })
+        }))
+    }
+
+    fn with_selinux_label(&self, mut data: Value) -> Value {
+        if !self.selinux_label.is_empty() {
+            data["seLinuxMountContext"] = json!(self.selinux_label);
+        }
+        data
     }
 
     /// The driver's name as a directory. The names of in-tree plugins have a slash.

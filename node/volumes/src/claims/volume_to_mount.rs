@@ -112,6 +112,11 @@ impl VolumeToMount {
         failed(step, &self.spec_name, why)
     }
 
+    /// Returns the failure for a volume that the pod cannot have as it asks for it.
+    pub(super) fn rejected(&self, why: &str) -> Failure {
+        not_found(&self.volume, why)
+    }
+
     /// Returns the volume as it is passed to the driver. The caller adds the secrets and the controller's publish context.
     pub(super) fn volume_use(&self, group: Option<i64>) -> VolumeUse {
         let mount = || AccessType::Mount {
