@@ -119,9 +119,9 @@ fn frequent_settings_start_and_only_unsafe_ones_are_refused() {
 
 #[test]
 fn values_of_the_wrong_form_are_reported_with_the_other_problems() {
-    let text = "node-name: [a, b]\ntls-san: {a: b}\nrootless: true\ncluster-cidr: x";
+    let text = "node-name: [a, b]\ntls-san: {a: b}\nrootless: true\nhttps-listen-port: x";
     let error = outcome(text).unwrap_err().to_string();
-    for key in ["node-name", "tls-san", "rootless", "cluster-cidr"] {
+    for key in ["node-name", "tls-san", "rootless", "https-listen-port"] {
         assert!(error.contains(key), "{error}");
     }
 }

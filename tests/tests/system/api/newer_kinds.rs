@@ -145,7 +145,7 @@ fn node_requests_a_pod_certificate_and_only_its_signer_answers() -> Result<()> {
     let own = kubectl.run(&format!("{list} --field-selector spec.nodeName=n"))?;
     ensure!(
         own.split_whitespace()
-            .eq(["r", "p", "s", "n", SIGNER, "Denied"]),
+            .eq(["r", "p", "s", "n", SIGNER, "Denied", "<none>"]),
         "{own}"
     );
     Ok(())
