@@ -106,6 +106,8 @@ async fn endpoints_follow_their_service_through_an_election_and_a_lagging_inform
     let spec = json!({"selector": {"app": "none"}, "ports": [{"port": 80}]});
     let service = |name| json!({"metadata": {"name": name, "labels": {"step": "a"}}, "spec": spec});
     cluster.create_in::<Service>(NS, service("web")).await;
+    // A new leader waits for the watch cache before it starts its informers, and so does this list.
+    cluster.list::<Endpoints>(NS).await;
     let api = Faulty::lagging(&cluster, &["endpoints"]);
     let _running = api.run("endpoints-controller");
     cluster.eventually_gone::<Endpoints>(NS, "leftover").await;
