@@ -94,7 +94,7 @@ pub enum Command {
     /// Convert the datastore of a stopped master, witness or store for another version.
     ///
     /// Version 0.4 needs this before it opens data of 0.5; `xebec upgrade` does it by itself. Objects and history stay the same, and an
-    /// interrupted conversion leaves the data as it was. Run it as the user who owns the data.
+    /// interrupted conversion leaves the data as it was. Run it as root, or as the user who owns the data.
     ConvertData(convert_data::ConvertDataArgs),
     /// Run a master (control-plane node): datastore, API server, scheduler, controllers and a node agent.
     ///

@@ -1,0 +1,30 @@
+//! Tests `xebec convert-data` on the data of a store that does not run as root. Needs root.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use tests::{StoreCluster, contains, convert_data, ensure_root_in_sandbox, output};
+
+const NOBODY: &str = "65534";
+
+#[test]
+fn conversion_by_root_leaves_all_files_to_their_owner() -> Result<()> {
+    ensure_root_in_sandbox()?;
+    let mut cluster = StoreCluster::found(&[])?;
+    cluster.kill(0)?;
+    let data = cluster.data(0);
+    convert_data(&data, "0.5")?;
+    let mut chown = Command::new("chown");
+    chown.args(["-R", &format!("{NOBODY}:{NOBODY}")]);
+    output(chown.arg(&data))?;
+    output(Command::new("chmod").arg("755").arg(cluster.directory()))?;
+    for version in ["0.4", "0.5"] {
+        contains(&convert_data(&data, version)?, "Converted")?;
+        let mut find = Command::new("find");
+        find.arg(&data);
+        find.args(["!", "-uid", NOBODY, "-o", "!", "-gid", NOBODY]);
+        let foreign = output(&mut find)?;
+        ensure!(foreign.is_empty(), "{version}: {foreign}");
+    }
+    Ok(())
+}
