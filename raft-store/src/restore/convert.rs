@@ -35,8 +35,7 @@ pub fn downgrade_data(path: &Path) -> Result<bool, RestoreError> {
     }
     let (found, log) = inspect(&data_dir)?;
     if let Some(cause) = found.verdict.cause() {
-        let why = format!("{cause}. Start this member, and convert its data once it is repaired");
-        return Err(OpenError::State(why).into());
+        return Err(damaged(&cause));
     }
     data_dir.sweep()?;
     // A copy that failed for lack of space must not keep the disk full.
@@ -52,7 +51,12 @@ fn expand(data_dir: &DataDir, log: &Offline) -> Result<AuthRows, RestoreError> {
     let state = data_dir.next_state().map_err(&failed)?;
     copy_database(&data_dir.state(), &state).map_err(&failed)?;
     let engine = Engine::open(&state, limits::BLOCK_CACHE_BYTES)?;
-    engine.expand_references()?;
+    engine
+        .expand_references()
+        .map_err(|error| match error.damage() {
+            Some(_) => damaged(&error.to_string()),
+            None => error.into(),
+        })?;
     let auth = AuthRows::load(&engine)?;
     drop(engine);
     log.rewrite(
@@ -61,6 +65,14 @@ fn expand(data_dir: &DataDir, log: &Offline) -> Result<AuthRows, RestoreError> {
     )?;
     data_dir.sync().map_err(&failed)?;
     Ok(auth)
+}
+
+fn damaged(cause: &str) -> RestoreError {
+    let why = format!(
+        "{cause}. Start this member, and convert its data once it is repaired. If it is the only member, restore a snapshot with \
+         version 0.4"
+    );
+    OpenError::State(why).into()
 }
 
 fn unwritable(path: &Path) -> impl Fn(io::Error) -> RestoreError {

@@ -112,3 +112,25 @@ async fn damaged_data_is_not_converted() {
     fs::write(&segment, whole).unwrap();
     assert!(downgrade_data(dir.path()).unwrap());
 }
+
+/// No start reads the values, so only the conversion itself finds this damage.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damaged_large_value_is_not_converted() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&Config::new(dir.path())).await;
+    put(&store, "large", &"value ".repeat(9_000)).await;
+    stop(store, dir.path()).await;
+    let files = fs::read_dir(dir.path().join("state")).unwrap();
+    let mut files = files.map(|file| file.unwrap().path());
+    let blob = files.find(|file| file.extension().is_some_and(|end| end == "blob"));
+    let blob = blob.unwrap();
+    let mut bytes = fs::read(&blob).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs::write(&blob, bytes).unwrap();
+    let error = downgrade_data(dir.path()).unwrap_err().to_string();
+    assert!(error.contains("once it is repaired"), "{error}");
+    assert!(error.contains("restore a snapshot"), "{error}");
+    assert_eq!(format(dir.path()), 3);
+    assert!(!dir.path().join("state.1").exists());
+}
