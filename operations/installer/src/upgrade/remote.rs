@@ -162,12 +162,62 @@ impl Remote<'_> {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+
     #[test]
     fn keepalive_options_are_added_only_to_openssh_commands() {
         for (command, gets) in [("ssh", true), ("/bin/ssh -l a", true), ("tsh ssh", false)] {
-            let line = super::with_keepalive(command);
+            let line = with_keepalive(command);
             assert!(line.starts_with(command));
             assert_eq!(line.contains("ServerAliveInterval"), gets, "{line}");
+        }
+    }
+
+    /// The service is a shell, so its conversion runs the script `convert-data` in the working directory.
+    #[test]
+    fn rollback_converts_the_stopped_service_and_always_restarts_it() {
+        const SYSTEMCTL: &str = r#"systemctl() {
+            case "$*" in
+            *ExecStart*) echo "{ path=$PWD/xebec ; }" ;;
+            *MainPID*) echo "$SERVICE" ;;
+            *) echo "$1" >>calls ;;
+            esac
+        }"#;
+        for (status, installed) in [(0, "older"), (1, "newer")] {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().canonicalize().unwrap();
+            let conversion = format!(r#"echo "$*" >>calls; exit {status}"#);
+            for (file, content) in [
+                ("xebec", "newer"),
+                ("xebec.staged/xebec", "older"),
+                ("fast disk/store.json", ""),
+                ("convert-data", &conversion),
+            ] {
+                std::fs::create_dir_all(path.join(file).parent().unwrap()).unwrap();
+                std::fs::write(path.join(file), content).unwrap();
+            }
+            let store = path.join("fast disk");
+            let mut service = std::process::Command::new("sh")
+                .args(["-c", "read -r line"])
+                .stdin(Stdio::piped())
+                .stderr(File::create(store.join("LOCK")).unwrap())
+                .spawn()
+                .unwrap();
+            let step = std::process::Command::new("sh")
+                .args(["-c", &format!("{SYSTEMCTL}\n{STEPS}")])
+                .args(["xebec", "server", "switch", "0.4"])
+                .env("SERVICE", service.id().to_string())
+                .current_dir(&path)
+                .status();
+            service.wait().unwrap();
+            assert_eq!(step.unwrap().code(), Some(status));
+            let read = |file| std::fs::read_to_string(path.join(file)).unwrap();
+            let converted = format!("--to 0.4 --data-dir {}", store.display());
+            assert_eq!(
+                Vec::from_iter(read("calls").lines()),
+                ["stop", &converted, "daemon-reload", "restart"]
+            );
+            assert_eq!(read("xebec"), installed);
         }
     }
 }

@@ -63,7 +63,8 @@ keep)
 switch)
     put "$process/exe" "$staged/before"
     if [ -n "$argument" ]; then
-        store=$(readlink "$process"/fd/* | sed -n 's,/store/LOCK$,/store,p')
+        # The directory has any name if the data directory only links to it.
+        store=$(readlink "$process"/fd/* | sed -n 's,/LOCK$,,p' | while read -r one; do [ ! -f "$one/store.json" ] || echo "$one"; done)
         [ -n "$store" ] || fail "$unit has no datastore open"
         # Whatever fails from here on, the service must not stay stopped.
         trap restart EXIT
