@@ -43,6 +43,13 @@ pub use crate::threads::{fail_writes, fill_disk, hang_disk, simulate, slow_disk}
 
 thread_local! {
     static POWER_IS_LOST: Cell<bool> = const { Cell::new(false) };
+    pub(crate) static HAS_COMPRESSED: Cell<bool> = const { Cell::new(false) };
+    pub(crate) static HAS_STORED_REFERENCE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Returns whether the members on this thread, which is a simulation's, have written both a compressed record and a reference.
+pub fn has_used_compact_format() -> bool {
+    HAS_COMPRESSED.get() && HAS_STORED_REFERENCE.get()
 }
 
 /// Starts or ends a simulated power loss. While it lasts, members that stop on this thread, which is a simulation's, keep what was synced

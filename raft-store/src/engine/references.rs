@@ -5,7 +5,7 @@ use rocksdb::ReadOptions;
 use super::{Bulk, Engine, scan_stored};
 use crate::mvcc::engine::{EngineError, Family, Step, WriteSet};
 use crate::mvcc::reference::{self, Reference};
-use crate::{limits, threads};
+use crate::{fault, limits, threads};
 
 /// The size of the smallest row that becomes a reference in a simulation, whose values are small.
 const SIMULATED_BYTES: u64 = 200;
@@ -20,6 +20,7 @@ pub(super) fn in_place_of(family: Family, row: &[u8], writes: &WriteSet) -> Opti
     (family == Family::Current && row.len() as u64 >= large)
         .then(|| reference::encode(row, writes))
         .flatten()
+        .inspect(|_| fault::HAS_STORED_REFERENCE.set(true))
 }
 
 impl Engine {

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use super::{compression, entry};
 use crate::codec::{DecodeError, Reader, put_u64};
 use crate::command::Batch;
-use crate::limits;
 use crate::raft::{Entry, LogId, Payload, Vote};
+use crate::{fault, limits};
 
 pub const HEADER: usize = 24;
 const ALIGN: usize = 8;
@@ -125,6 +125,7 @@ pub fn compress(record: &[u8], out: &mut Vec<u8>) -> usize {
     if payload >= limits::LOG_COMPRESSED_FROM_BYTES
         && compression::compress(&record[HEADER..HEADER + payload], out)
     {
+        fault::HAS_COMPRESSED.set(true);
         return frame(out, start, record[12], COMPRESSED);
     }
     out.extend_from_slice(&record[HEADER..]);

@@ -33,6 +33,8 @@ const SECONDS: u64 = 15;
 /// The markers in a seed's output that precede its outcome and its number of simulated seconds.
 const OUTCOME: &str = ": outcome ";
 const SIMULATED: &str = ": simulated seconds ";
+/// The marker in the output of a seed whose members have written compressed records and references.
+const COMPACT: &str = ": used data format 3";
 
 static PANICKED: AtomicBool = AtomicBool::new(false);
 
@@ -88,6 +90,9 @@ fn simulate(seed: u64) -> bool {
         world.history.lock().check();
     }
     println!("seed {seed}{SIMULATED}{}", world.net.now() / 1_000_000_000);
+    if raft_store::fault::has_used_compact_format() {
+        println!("seed {seed}{COMPACT}");
+    }
     let history = world.history.lock();
     let (ops, revisions) = (history.ops.len(), history.log.len());
     println!(
@@ -182,12 +187,13 @@ fn seeds() {
     let workers = end.map_or(1, |_| {
         std::thread::available_parallelism().map_or(1, usize::from)
     });
-    let results = parking_lot::Mutex::new((0, Vec::new(), 0));
+    let results = parking_lot::Mutex::new((0, Vec::new(), 0, 0));
     let work = |worker| {
         let own = range.clone().skip(worker).step_by(workers);
         for seed in own.take_while(|_| end.is_none_or(|end| Instant::now() < end)) {
             let (good, said) = verify(seed, seconds(), scenario_of(seed), None);
-            let (passed, failed, simulated) = &mut *results.lock();
+            let (passed, failed, simulated, compact) = &mut *results.lock();
+            *compact += usize::from(said.contains(COMPACT));
             *simulated +=
                 printed(&said, SIMULATED).map_or(0, |text| text.parse::<u64>().expect("seconds"));
             print!("{said}");
@@ -204,13 +210,17 @@ fn seeds() {
             scope.spawn(move || work(worker));
         }
     });
-    let (passed, failed, simulated) = results.into_inner();
+    let (passed, failed, simulated, compact) = results.into_inner();
     let hours = simulated as f64 / 3600.0;
     println!(
         "{passed} seeds passed, {} failed, in {hours:.1} simulated hours",
         failed.len()
     );
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
+    assert!(
+        !wanted.is_empty() || 2 * compact >= passed,
+        "only {compact} seeds used data format 3"
+    );
 }
 
 fn replay(seed: u64, scenario: &str) -> String {

@@ -114,6 +114,7 @@ fn converted(world: &mut World) {
         assert!(convert(), "the member had raised its format");
         assert!(!convert());
     }
+    assert!(raft_store::fault::has_used_compact_format());
     world.recover();
 }
 
