@@ -5,6 +5,7 @@
 mod agents;
 mod api;
 mod capped;
+mod format;
 mod masters;
 mod member;
 mod network;

@@ -87,6 +87,9 @@ impl Sweep {
             random: Random::new(args.seed),
             acknowledged: BTreeMap::new(),
         };
+        for at in 0..members {
+            sweep.cluster.await_compact_format(at).await?;
+        }
         sweep.write(args.megabytes << 20).await?;
         for member in &mut sweep.cluster.members {
             member.stop(START_LIMIT).await?;
@@ -99,6 +102,8 @@ impl Sweep {
             ensure!(sweep.serves(at).await?, "member {at} does not catch up");
         }
         sweep.kill_all().await?;
+        sweep.cluster.await_compressed_record(0).await?;
+        sweep.cluster.check_references(0).await?;
         for at in 0..members {
             files::copy(&sweep.cluster.members[at].data(), &sweep.saved(at))?;
         }

@@ -28,9 +28,11 @@ pub async fn prove(args: &PowerLossArgs) -> Result<()> {
             cluster.start_member(0)?;
         }
         await_start(&mut cluster, 0).await?;
+        cluster.await_compact_format(0).await?;
         clients.read().await?;
         // It ends in the middle of writing.
         clients.clone().write(args.megabytes << 20).await?;
+        cluster.await_compressed_record(0).await?;
         if killed {
             trace.kill(&mut cluster.members[0]).await?;
         } else {
@@ -39,6 +41,7 @@ pub async fn prove(args: &PowerLossArgs) -> Result<()> {
         }
         clients.ended().await;
     }
+    cluster.check_references(0).await?;
     let records = trace.read()?;
     println!(
         "recorded: {} changes and syncs of files, {} writes acknowledged",

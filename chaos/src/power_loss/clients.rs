@@ -158,7 +158,10 @@ impl Clients {
             _ => VALUE_BYTES[3],
         };
         let len = random.between(8, bytes);
-        let words = (0..len.div_ceil(8)).flat_map(|_| random.next_u64().to_le_bytes());
+        // The log compresses a value whose words repeat.
+        let repeats = if random.percent(30) { 4 } else { 1 };
+        let words = (0..len.div_ceil(8 * repeats))
+            .flat_map(|_| random.next_u64().to_le_bytes().repeat(repeats as usize));
         (key, Some(words.collect()))
     }
 

@@ -30,6 +30,7 @@ pub async fn prove(args: &PowerLossArgs) -> Result<()> {
     cluster.members[LOSER].environment = trace.environment();
     cluster.replace(LOSER).await?;
     cluster.await_response(LOSER, START_LIMIT).await?;
+    cluster.await_compressed_record(LOSER).await?;
     trace.kill(&mut cluster.members[LOSER]).await?;
     // Too much for the others' logs.
     clients.clone().write(2 * bytes).await?;
