@@ -20,7 +20,7 @@ use crate::wait::eventually;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// The disk of a master that runs no pods is in memory.
 const MASTER_DISK_BYTES: u64 = 1 << 30;
-/// The disk of a node is an ext4, since containerd needs overlays.
+/// The disk of a node is an ext4, since containerd needs overlays. So is any disk that can lose power.
 const NODE_DISK_BYTES: u64 = 2 << 30;
 
 /// A host with a Xebec process and its data. Its containers are removed when it is dropped.
@@ -106,6 +106,25 @@ impl Machine {
             disk.mount_memory(MASTER_DISK_BYTES)?;
         }
         Ok(machine)
+    }
+
+    /// Gives a prepared machine that runs no pods a disk of its own, for [`Machine::cut_power`].
+    pub fn add_disk(&mut self) -> Result<()> {
+        let disk = self.disk();
+        disk.mount_ext4(NODE_DISK_BYTES)?;
+        self.data_dir = disk.mount_point().join("xebec");
+        self.arguments.retain(|it| !it.starts_with("--data-dir="));
+        self.arguments
+            .push(format!("--data-dir={}", self.data_dir.display()));
+        Ok(())
+    }
+
+    /// Kills the process if it runs, and discards all that was not synced to the disk of [`Machine::add_disk`]. It starts nothing.
+    pub fn cut_power(&mut self) -> Result<()> {
+        self.process.take().map(Process::kill).transpose()?;
+        let disk = self.disk();
+        disk.cut_power()?;
+        disk.restore_power()
     }
 
     pub(crate) fn disk(&self) -> Disk {

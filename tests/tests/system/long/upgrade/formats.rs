@@ -1,4 +1,4 @@
-//! Three masters go from version 0.4 to data format 3 and back, under writes, and are killed at each step. Needs root.
+//! Three masters go from version 0.4 to data format 3 and back, under writes, and lose power at each step. Needs root.
 
 use std::path::Path;
 use std::process::Command;
@@ -17,7 +17,7 @@ use crate::masters::continuous_backup::{await_backup, prepare, start};
 
 const V0_4: &str = RELEASES[3];
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a conversion runs on each master before it is killed.
+/// How long a conversion runs on each master before the power is cut.
 const KILLED_AFTER_MILLIS: [u64; 3] = [20, 80, 300];
 
 /// The test's objects and their journal at one time.
@@ -88,6 +88,7 @@ impl Masters {
         for number in 0..3 {
             let given = Vec::from_iter(flags.iter().map(String::as_str));
             let mut master = prepare(network, 10 + number, &format!("master-{number}"), &given)?;
+            master.add_disk()?;
             master.program = old.to_owned();
             let kubectl = start(&mut master)?;
             if number == 0 {
@@ -131,13 +132,16 @@ impl Masters {
         Ok(())
     }
 
-    /// Kills these masters, calls `change` for each, and starts them. Returns a moment after the next write.
+    /// Cuts the power of these masters at once, calls `change` for each, and starts them. Returns a moment after the next write.
     fn restart(
         &mut self,
         which: &[usize],
         change: impl Fn(usize, &mut Machine) -> Result<()>,
     ) -> Result<Moment> {
         which.iter().try_for_each(|at| self.machines[*at].kill())?;
+        which
+            .iter()
+            .try_for_each(|at| self.machines[*at].cut_power())?;
         for at in which {
             change(*at, &mut self.machines[*at])?;
             self.machines[*at].spawn()?;
@@ -159,7 +163,7 @@ impl Masters {
     }
 }
 
-/// Goes back to `old`, which first has to refuse the data. The first conversion is killed.
+/// Goes back to `old`, which first has to refuse the data. The power is cut during the first conversion, and after the second.
 fn roll_back(at: usize, master: &mut Machine, old: &Path) -> Result<()> {
     master.program = old.to_owned();
     master.spawn()?;
@@ -174,11 +178,9 @@ fn roll_back(at: usize, master: &mut Machine, old: &Path) -> Result<()> {
         .arg(binary()?)
         .args(["convert-data", "--to=0.4", "--data-dir"]);
     run(command.arg(master.data_dir()), "")?;
-    // The killed process may still hold the lock.
-    eventually("the data is converted", WAIT_TIMEOUT, || {
-        convert_data(master.data_dir(), "0.4")
-    })
-    .map(drop)
+    master.cut_power()?;
+    convert_data(master.data_dir(), "0.4")?;
+    master.cut_power()
 }
 
 /// Returns a moment before the upgrade, one in format 3, and one after the rollback.
@@ -194,7 +196,8 @@ fn there_and_back(masters: &mut Masters, old: &Path) -> Result<[Moment; 3]> {
     masters.have_format(1)?;
     for at in 0..3 {
         masters.restart(&[at], |_, master| {
-            convert_data(master.data_dir(), "0.5").map(drop)
+            convert_data(master.data_dir(), "0.5")?;
+            master.cut_power()
         })?;
     }
     let compact = masters.restart(&[0, 1, 2], |_, _| Ok(()))?;
