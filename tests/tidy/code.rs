@@ -34,13 +34,7 @@ const UPSTREAM_TEXTS: &[&str] = &[
 ];
 
 /// The public functions of the product that only tests and examples call.
-const CALLED_BY_TESTS: &[&str] = &[
-    "add_tunnel",
-    "ca_der",
-    "create_subresource",
-    "object_count",
-    "sign_client_csr",
-];
+const CALLED_BY_TESTS: &[&str] = &["add_tunnel", "ca_der", "create_subresource", "object_count"];
 
 #[test]
 fn files_are_small() {

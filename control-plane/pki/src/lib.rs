@@ -48,7 +48,7 @@ pub use rotation::{
     rotate,
 };
 pub use rotation_status::RotationStatus;
-pub use signer::{CertificateUsage, CsrSummary, SignRequest, Signer, parse_csr};
+pub use signer::{CsrSummary, parse_csr};
 pub use store_pki::StoreTls;
 pub use tls::TlsVersion;
 pub use token_keys::{KeyError, TokenKeys};
@@ -370,11 +370,6 @@ impl Pki {
     /// The CA of front proxies' client certificates, in PEM.
     pub fn front_proxy_ca_pem(&self) -> &str {
         self.0.front_proxy_ca.pem()
-    }
-
-    /// Signs certificate requests with the cluster CA.
-    pub fn signer(&self) -> Signer {
-        Signer::new(Authority::clone(&self.0.ca.load()))
     }
 
     /// The keys of service-account tokens; a [`reload`](Self::reload) replaces them in all clones.

@@ -1,54 +1,13 @@
-//! Signing of certificate requests with the cluster CA, for the CSR controllers: plain functions on PEM text.
-//!
-//! Upstream: `pkg/controller/certificates/authority`.
+//! Reads the subject and the names of a certificate request.
 
 use std::net::IpAddr;
-use std::time::{Duration, SystemTime};
 
-use rcgen::{
-    CertificateParams, CertificateSigningRequestParams, ExtendedKeyUsagePurpose, IsCa,
-    KeyUsagePurpose,
-};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::FromDer;
 
-use super::authority::{Authority, unix_seconds};
-use super::{PkiError, profile};
-
-/// What a certificate may be used for; `spec.usages` of a CertificateSigningRequest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CertificateUsage {
-    DigitalSignature,
-    KeyEncipherment,
-    KeyAgreement,
-    ClientAuth,
-    ServerAuth,
-}
-
-impl CertificateUsage {
-    /// Parses a usage by its name in the API, such as `client auth`. Returns `None` for a usage that the cluster CA does not grant.
-    pub fn parse(name: &str) -> Option<Self> {
-        Some(match name {
-            "digital signature" => Self::DigitalSignature,
-            "key encipherment" => Self::KeyEncipherment,
-            "key agreement" => Self::KeyAgreement,
-            "client auth" => Self::ClientAuth,
-            "server auth" => Self::ServerAuth,
-            _ => return None,
-        })
-    }
-}
-
-/// A certificate signing request, with the parameters of the certificate to issue.
-#[derive(Clone, Debug)]
-pub struct SignRequest<'a> {
-    /// PKCS#10 in PEM.
-    pub csr_pem: &'a str,
-    pub usages: &'a [CertificateUsage],
-    pub lifetime: Duration,
-}
+use super::PkiError;
 
 /// The subject and names that a certificate request asks for. The request's own signature has been verified.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,65 +18,6 @@ pub struct CsrSummary {
     pub ip_addresses: Vec<IpAddr>,
     pub email_addresses: Vec<String>,
     pub uris: Vec<String>,
-}
-
-/// The cluster CA as a signer. Cheap to clone.
-#[derive(Clone)]
-pub struct Signer {
-    authority: Authority,
-}
-
-impl Signer {
-    pub(super) fn new(authority: Authority) -> Self {
-        Self { authority }
-    }
-
-    /// The CA's certificate in PEM.
-    pub fn ca_pem(&self) -> &str {
-        self.authority.pem()
-    }
-
-    /// Signs a certificate request and returns the certificate in PEM. Only the subject and names are taken from the request; the signer
-    /// sets all other fields.
-    pub fn sign_client_csr(
-        &self,
-        request: &SignRequest<'_>,
-        now: SystemTime,
-    ) -> Result<String, PkiError> {
-        let invalid = |e: rcgen::Error| PkiError::Request(e.to_string());
-        let mut csr =
-            CertificateSigningRequestParams::from_pem(request.csr_pem).map_err(invalid)?;
-        let mut params = CertificateParams::default();
-        params.distinguished_name = csr.params.distinguished_name.clone();
-        params.subject_alt_names = csr.params.subject_alt_names.clone();
-        params.is_ca = IsCa::ExplicitNoCa;
-        params.use_authority_key_identifier_extension = true;
-        for usage in request.usages {
-            match usage {
-                CertificateUsage::DigitalSignature => {
-                    params.key_usages.push(KeyUsagePurpose::DigitalSignature)
-                }
-                CertificateUsage::KeyEncipherment => {
-                    params.key_usages.push(KeyUsagePurpose::KeyEncipherment)
-                }
-                CertificateUsage::KeyAgreement => {
-                    params.key_usages.push(KeyUsagePurpose::KeyAgreement)
-                }
-                CertificateUsage::ClientAuth => {
-                    params.insert_extended_key_usage(ExtendedKeyUsagePurpose::ClientAuth)
-                }
-                CertificateUsage::ServerAuth => {
-                    params.insert_extended_key_usage(ExtendedKeyUsagePurpose::ServerAuth)
-                }
-            }
-        }
-        profile::set_validity(&mut params, unix_seconds(now), request.lifetime);
-        csr.params = params;
-        Ok(csr
-            .signed_by(self.authority.issuer())
-            .map_err(invalid)?
-            .pem())
-    }
 }
 
 /// Reads a PKCS#10 request in PEM and verifies that it was signed with the key that it names.

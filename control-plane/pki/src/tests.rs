@@ -365,9 +365,7 @@ async fn a_running_server_shows_its_renewed_certificate() {
 }
 
 #[test]
-fn signed_certificate_has_the_requested_names_and_the_usages_of_the_signer() {
-    let dir = tempfile::tempdir().expect("directory");
-    let pki = Pki::load_or_create(dir.path(), &config()).expect("created");
+fn the_summary_of_a_request_has_its_subject_and_names() {
     let key = rcgen::KeyPair::generate().expect("key");
     let mut params = rcgen::CertificateParams::new(vec!["n1".to_owned(), "192.0.2.9".to_owned()])
         .expect("params");
@@ -394,33 +392,5 @@ fn signed_certificate_has_the_requested_names_and_the_usages_of_the_signer() {
             ..CsrSummary::default()
         }
     );
-    let usages = [
-        CertificateUsage::DigitalSignature,
-        CertificateUsage::ClientAuth,
-    ];
-    let request = SignRequest {
-        csr_pem: &csr,
-        usages: &usages,
-        lifetime: Duration::from_secs(3600),
-    };
-    let pem = pki
-        .signer()
-        .sign_client_csr(&request, SystemTime::now())
-        .expect("signed");
-    let der = CertificateDer::from_pem_slice(pem.as_bytes()).expect("certificate");
-    let trust = pki.client_trust().expect("trust");
-    assert!(matches!(
-        trust.verify(std::slice::from_ref(&der), UnixTime::now()),
-        PeerCertificate::Client(_)
-    ));
-    let later = UnixTime::since_unix_epoch(Duration::from_secs(unix_now() + 3700));
-    assert!(matches!(
-        trust.verify(&[der], later),
-        PeerCertificate::Untrusted(_)
-    ));
     assert!(parse_csr(b"garbage").is_err());
-}
-
-fn unix_now() -> u64 {
-    authority::unix_seconds(SystemTime::now())
 }
