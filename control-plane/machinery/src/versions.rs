@@ -14,7 +14,7 @@ use features::KubernetesVersion;
 
 pub use disabled::DisabledFields;
 pub(crate) use lines::{all_lines, lines_of};
-pub use unavailable::{StaleFields, unavailable};
+pub use unavailable::{Change, StaleFields, unavailable};
 
 /// Returns whether this process has the behavior that upstream introduced in `version` without a feature gate.
 pub fn since(version: KubernetesVersion) -> bool {

@@ -32,10 +32,41 @@ const CEL_FIELDS: [&str; 3] = [".expression", "Expression", ".rule"];
 /// Returns the paths of the object's fields that would not work under `features`, because the version lacks them or their value, or their
 /// gate is off. Reports and the defaults of features are left out. Whether the kind itself is served, [`Kind::is_served`] says.
 pub fn unavailable(kind: &Kind, object: &Value, features: Features) -> Vec<String> {
+    search(kind, object, features).found
+}
+
+/// What a change of the cluster's version or gates means for one object.
+pub struct Change {
+    /// The paths of the fields that work before the change, and are [`unavailable`] after it.
+    pub lost_fields: Vec<String>,
+    /// The sysctls of the object's pod or pod template. The API accepts them in every version, but which of them are safe differs.
+    pub sysctls: Vec<String>,
+}
+
+impl Change {
+    pub fn of(kind: &Kind, object: &Value, from: Features, to: Features) -> Self {
+        let Search {
+            found: mut lost_fields,
+            sysctls,
+            ..
+        } = search(kind, object, to);
+        if !lost_fields.is_empty() {
+            let before = unavailable(kind, object, from);
+            lost_fields.retain(|path| !before.contains(path));
+        }
+        Self {
+            lost_fields,
+            sysctls,
+        }
+    }
+}
+
+fn search(kind: &Kind, object: &Value, features: Features) -> Search {
     let mut search = Search {
         schema: Schema::of(features.version()),
         features,
         found: Vec::new(),
+        sysctls: Vec::new(),
     };
     let (group, version) = match object.api_version() {
         "" => (&*kind.group, kind.versions.first().map_or("", |v| &**v)),
@@ -61,7 +92,7 @@ pub fn unavailable(kind: &Kind, object: &Value, features: Features) -> Vec<Strin
     if features.version() < KubernetesVersion::V1_37 && GROUPS_WITH_CEL.contains(&group) {
         calls_of(".includes(", object, "", &mut search.found);
     }
-    search.found
+    search
 }
 
 /// Adds the paths of the CEL expressions that contain `call`, apart from white space.
@@ -91,6 +122,7 @@ struct Search {
     schema: &'static Schema,
     features: Features,
     found: Vec<String>,
+    sysctls: Vec<String>,
 }
 
 impl Search {
@@ -122,6 +154,16 @@ impl Search {
 
     fn field(&mut self, holder: TypeId, name: &str, value: &Value, path: &str) {
         let definition = self.schema.definition(holder);
+        match (definition.short_name(), name, value.as_str()) {
+            ("Sysctl", "name", Some(sysctl)) => self.sysctls.push(sysctl.to_owned()),
+            ("PodSecurityContext", "seLinuxChangePolicy", Some("MountOption"))
+                if !self.features.enabled(Gate::SELinuxMount) =>
+            {
+                self.found.push(path.to_owned());
+                return;
+            }
+            _ => {}
+        }
         match definition.field(name) {
             Some(field) if field.gate.is_none_or(|gate| self.features.enabled(gate)) => {
                 self.value(field.ty, value, path);

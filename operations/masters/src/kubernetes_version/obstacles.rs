@@ -1,7 +1,7 @@
 //! Finds what is in the way of a change of the Kubernetes version: machines that do not know a higher version, and objects that a lower
 //! version lacks.
 
-use api_machinery::versions::unavailable;
+use api_machinery::versions::Change;
 use api_machinery::{Kind, KindTable, ObjectExt, parse_stored};
 use bytes::Bytes;
 use cluster_settings::ClusterSettings;
@@ -97,9 +97,15 @@ pub(super) async fn objects(
 fn object_obstacle(kind: &Kind, object: &Value, from: Features, to: Features) -> Option<String> {
     let version = to.version();
     let why = if kind.is_served(to) {
-        let mut fields = unavailable(kind, object, to);
-        fields.retain(|path| !unavailable(kind, object, from).contains(path));
-        find_newer_sysctls(object, version, &mut fields);
+        let Change {
+            lost_fields: mut fields,
+            sysctls,
+        } = Change::of(kind, object, from, to);
+        // Nodes and Pod Security would reject each new pod with such a sysctl.
+        let newer = sysctls
+            .iter()
+            .filter(|name| node::is_safe_only_after(name, version));
+        fields.extend(newer.map(|name| format!("the safe sysctl {name}")));
         (!fields.is_empty()).then(|| format!("{version} lacks {}", fields.join(", ")))?
     } else {
         (!is_made_by_xebec(kind, object)).then(|| format!("{version} lacks this kind"))?
@@ -108,28 +114,6 @@ fn object_obstacle(kind: &Kind, object: &Value, from: Features, to: Features) ->
         "" => format!("{} {}: {why}", kind.kind, object.name()),
         namespace => format!("{} {namespace}/{}: {why}", kind.kind, object.name()),
     })
-}
-
-/// Adds the sysctls of pods and pod templates that only later versions call safe. The API of `version` accepts them, but nodes and Pod
-/// Security would reject each new pod.
-fn find_newer_sysctls(value: &Value, version: KubernetesVersion, found: &mut Vec<String>) {
-    match value {
-        Value::Object(members) => {
-            let sysctls = value.list(&["securityContext", "sysctls"]).iter();
-            let names = sysctls.map(|sysctl| sysctl.text(&["name"]));
-            let newer = names.filter(|name| node::is_safe_only_after(name, version));
-            found.extend(newer.map(|name| format!("the safe sysctl {name}")));
-            for member in members.values() {
-                find_newer_sysctls(member, version, found);
-            }
-        }
-        Value::Array(items) => {
-            for item in items {
-                find_newer_sysctls(item, version, found);
-            }
-        }
-        _ => {}
-    }
 }
 
 /// Returns whether a controller or a node makes this object, and would make it again. A pod that asks for a certificate is itself in the way.
@@ -186,10 +170,14 @@ mod tests {
     fn only_objects_that_users_have_asked_for_prevent_a_lowering() {
         let volume = json!({"name": "v", "projected": {"sources": [{"clusterTrustBundle": {"name": "a", "path": "b"}}]}});
         let with_sysctl = |name: &str| json!({"spec": {"securityContext": {"sysctls": [{"name": name, "value": "1"}]}}});
+        let with_policy =
+            |policy: &str| json!({"spec": {"securityContext": {"seLinuxChangePolicy": policy}}});
         #[rustfmt::skip]
         let cases = [
             ("", "Pod", with_sysctl("net.ipv4.tcp_notsent_lowat"), Some("Pod a: 1.36 lacks the safe sysctl net.ipv4.tcp_notsent_lowat")),
             ("", "Pod", with_sysctl("net.ipv4.tcp_syncookies"), None),
+            ("apps", "Deployment", json!({"spec": {"template": with_policy("MountOption")}}), Some("spec.template.spec.securityContext.seLinuxChangePolicy")),
+            ("", "Pod", with_policy("Recursive"), None),
             ("apps", "Deployment", json!({"spec": {"template": with_sysctl("net/ipv4/tcp_slow_start_after_idle")}}), Some("tcp_slow_start_after_idle")),
             ("certificates.k8s.io", "ClusterTrustBundle", json!({"spec": {"trustBundle": "x"}}), Some("ClusterTrustBundle a: 1.36 lacks this kind")),
             ("certificates.k8s.io", "ClusterTrustBundle", json!({"spec": {"signerName": API_SERVER_SIGNER}}), None),
