@@ -85,7 +85,7 @@ impl Controller for Migrator {
         };
         let mut work = match work.filter(|work| work.migration_uid == migration.uid()) {
             Some(work) => work,
-            None => match self.find_resource(key, &migration).await? {
+            None => match self.find_resource(key, &mut migration).await? {
                 Ok(resource) => self.begin(&mut migration, resource).await?,
                 Err(why) => return self.finish(key, migration, Err(why)).await,
             },
@@ -122,7 +122,7 @@ impl Migrator {
     async fn find_resource(
         &self,
         key: &ObjectKey,
-        migration: &Migration,
+        migration: &mut Migration,
     ) -> Outcome<Result<ApiResource, Failure>> {
         let mut found = match resources::discover_group(&self.context.client, &key.namespace).await
         {
@@ -138,6 +138,11 @@ impl Migrator {
                 return Err(status.into());
             }
             if self.context.now() < after(migration.created(), DISCOVERY_WAIT) {
+                // As upstream, a migration is Running while it waits for its resource.
+                if !status::is_running(migration) {
+                    status::set_running(migration, status::RUNNING_MESSAGE, self.context.now());
+                    self.context.client.update_status(&*migration).await?;
+                }
                 return Err(Error::NotReady(format!("{key} is not in discovery yet")));
             }
             return Ok(Err(Failure::UnknownResource));
@@ -154,11 +159,11 @@ impl Migrator {
         )
     }
 
-    /// Marks the migration as running, unless it is, and lists the objects to write.
+    /// Records the beginning of the migration, unless it has begun, and lists the objects to write.
     async fn begin(&self, migration: &mut Migration, resource: ApiResource) -> Outcome<Work> {
         let (client, now) = (&self.context.client, self.context.now());
         let path = resource.path(None, "");
-        if !status::is_running(migration) {
+        if !status::has_begun(migration) {
             crd::mark_migrating(client, &resource.name(), migration.name(), now).await?;
             status::set_running(migration, status::RUNNING_MESSAGE, now);
             let version = latest_version(client, &path).await?;

@@ -31,6 +31,12 @@ pub(super) fn is_running(migration: &Migration) -> bool {
     holds(migration, RUNNING)
 }
 
+/// Returns whether the migration has found its resource. Until then it has no resourceVersion.
+pub(super) fn has_begun(migration: &Migration) -> bool {
+    let status = migration.status.as_ref();
+    is_running(migration) && status.is_some_and(|status| status.resource_version.is_some())
+}
+
 /// Returns the resource's running migration, or else its oldest unfinished one.
 pub(super) fn next(all: Vec<Migration>, resource: &ObjectKey) -> Option<Migration> {
     let open = all.into_iter().filter(|one| {

@@ -41,6 +41,19 @@ fn versions(kubectl: &Kubectl) -> Result<String> {
 fn a_migration_rewrites_each_object_once_and_trims_the_stored_versions() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
+    let unknown = json!({"apiVersion": "storagemigration.k8s.io/v1", "kind": "StorageVersionMigration", "metadata": {"name": "unknown"},
+        "spec": {"resource": {"group": "absent.example.com", "resource": "things"}}});
+    kubectl.run_with("create -f -", &unknown.to_string())?;
+    eventually(
+        "a migration runs while it waits for its resource",
+        TIMEOUT,
+        || {
+            let status =
+                kubectl.run("get storageversionmigration unknown -o jsonpath={.status}")?;
+            ensure!(status.contains("MigrationRunning"), "{status}");
+            Ok(())
+        },
+    )?;
     apply_crd(&kubectl, "v1")?;
     for name in ["a", "b"] {
         let thing = json!({"apiVersion": "example.com/v1", "kind": "Thing", "metadata": {"name": name, "labels": {"a": "b"}}});
