@@ -19,6 +19,7 @@ mod volume_to_mount;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use features::Gate;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{
     Node, PersistentVolumeClaim, Pod, Secret, SecretReference, Volume,
@@ -149,11 +150,15 @@ impl Claims {
             begun: earlier.is_some(),
             ..Record::default()
         };
-        record.volume_data.selinux_label = match &earlier {
+        let data = &mut record.volume_data;
+        match &earlier {
             // The volume may still be mounted with that label, also for other pods.
-            Some(earlier) => earlier.volume_data.selinux_label.clone(),
-            None => self.selinux_label(pod, &to_mount, &policy)?,
-        };
+            Some(Record { volume_data, .. }) => {
+                data.selinux_label.clone_from(&volume_data.selinux_label);
+                data.selinux_mount_gate = volume_data.selinux_mount_gate;
+            }
+            None => self.choose_selinux_label(pod, &to_mount, &policy, data)?,
+        }
         record.volume_data.in_tree &= earlier.is_none_or(|record| record.volume_data.in_tree);
         let must_attach = policy.attach && to_mount.claim.is_some();
         if must_attach {
@@ -297,20 +302,27 @@ impl Claims {
         }
     }
 
-    /// Returns the SELinux label with which to mount the volume for the pod, or an empty string for none.
-    fn selinux_label(
+    /// Sets the SELinux label with which to mount the volume for the pod, if it is mounted with one.
+    fn choose_selinux_label(
         &self,
         pod: &Pod,
         to_mount: &VolumeToMount,
         policy: &Policy,
-    ) -> Result<String, Failure> {
+        data: &mut VolumeData,
+    ) -> Result<(), Failure> {
         let is_supported = policy.selinux_mount && to_mount.claim.is_some();
         let Some(contexts) = self.selinux_contexts.as_deref().filter(|_| is_supported) else {
-            return Ok(String::new());
+            return Ok(());
         };
-        let (volume, modes) = (&to_mount.volume, &to_mount.modes);
-        let label = selinux::mount_label(pod, volume, modes, contexts, features::current());
-        label.map_err(|why| to_mount.rejected(&why.to_string()))
+        // The cluster's version changes without a drain. A volume that is in use keeps its gate, or else the next pod of a rolling update
+        // would get another label, and wait for the pod that it replaces.
+        let in_use = self.records.selinux_mount_gate(&data.unique_name());
+        data.selinux_mount_gate = in_use.unwrap_or_else(|| features::enabled(Gate::SELinuxMount));
+        let features = features::current().with(Gate::SELinuxMount, data.selinux_mount_gate);
+        let label =
+            selinux::mount_label(pod, &to_mount.volume, &to_mount.modes, contexts, features);
+        data.selinux_label = label.map_err(|why| to_mount.rejected(&why.to_string()))?;
+        Ok(())
     }
 
     fn node_name(&self) -> String {

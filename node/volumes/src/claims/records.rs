@@ -131,6 +131,14 @@ impl Records {
         found.map(|data| data.selinux_label.clone())
     }
 
+    /// Returns the state of the gate `SELinuxMount` under which the pods that may have the volume got it, or `None` if there are none.
+    pub(super) fn selinux_mount_gate(&self, unique_name: &str) -> Option<bool> {
+        let state = self.state.lock();
+        let mut all = state.pods.values().filter(|record| record.begun);
+        let user = all.find(|record| record.volume_data.unique_name() == unique_name);
+        user.map(|record| record.volume_data.selinux_mount_gate)
+    }
+
     /// Whether any pod has the volume now.
     pub(super) fn is_published(&self, unique_name: &str) -> bool {
         let state = self.state.lock();

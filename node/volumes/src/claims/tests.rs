@@ -328,6 +328,31 @@ async fn a_volume_is_mounted_with_one_selinux_label_at_a_time() {
 }
 
 #[tokio::test]
+async fn a_volume_that_is_in_use_can_be_shared_after_a_change_of_the_version() {
+    use features::{Features, KubernetesVersion};
+
+    let [old, new] = [KubernetesVersion::V1_36, KubernetesVersion::V1_37].map(Features::of);
+    for (before, after) in [(old, new), (new, old)] {
+        let Some(mut fixture) = Fixture::new() else {
+            return;
+        };
+        let had_label = before.enabled(Gate::SELinuxMount);
+        features::set(before);
+        let first = fixture.mount_with_level("a", "disk", Some("s0:c1")).await;
+        assert_eq!(first.expect("ready").keeps_labels, had_label);
+        features::set(after);
+        fixture.claims = agent(fixture.directory.path(), &fixture.driver);
+        let second = fixture.mount_with_level("b", "disk", Some("s0:c1")).await;
+        assert_eq!(second.expect("shared").keeps_labels, had_label);
+        for pod in ["a", "b"] {
+            fixture.claims.tear_down(pod).await.expect("unpublished");
+        }
+        let third = fixture.mount_with_level("c", "disk", Some("s0:c1")).await;
+        assert_eq!(third.expect("free").keeps_labels, !had_label);
+    }
+}
+
+#[tokio::test]
 async fn pod_that_ends_during_mounting_leaves_no_volume_behind() {
     let Some(fixture) = Fixture::new() else {
         return;

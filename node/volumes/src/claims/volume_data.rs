@@ -48,6 +48,9 @@ pub(super) struct VolumeData {
     pub(super) selinux_label: String,
     /// The pod's own name for the volume. The kubelet's file has neither this field nor the following ones.
     pub(super) volume: String,
+    /// Whether the label was chosen under the gate `SELinuxMount`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) selinux_mount_gate: bool,
     /// The claim, in the pod's namespace.
     pub(super) claim: String,
     /// Whether pods get the volume as a block device.
