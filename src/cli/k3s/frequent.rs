@@ -84,6 +84,8 @@ const BORDER: &[(&str, Outcome)] = &[
     ("kubelet-arg: [enable-debugging-handlers=false]", Refused),
     ("kube-apiserver-arg: [audit-log-mode=blocking, audit-log-truncate-enabled, service-account-lookup=false, secure-port=6444]", Warns),
     ("kube-apiserver-arg: [audit-log-mode=blocking-strict]", Refused),
+    ("kube-apiserver-arg: [etcd-prefix=/registry]", Warns),
+    ("kube-apiserver-arg: [etcd-prefix=/other]", Refused),
     ("kube-apiserver-arg: [allow-privileged=false]", Refused),
     ("kube-apiserver-arg: [anonymus-auth=false]", Refused),
     ("kube-controller-manager-arg: [cluster-cidr=10.42.0.0/16]", Works),

@@ -141,6 +141,7 @@ const API_SERVER: &[Row] = &[
     ("admission-control", Refused("its plugins would not run; use --enable-admission-plugins")),
     ("client-ca-file tls-cert-file tls-private-key-file tls-sni-cert-key", Refused("clients of another CA would be locked out; use the cluster's CA and --tls-san")),
     ("egress-selector-config-file", Refused("traffic would bypass the proxy; remove it")),
+    ("etcd-prefix=/registry", Needless(EMBEDDED)),
     ("etcd-servers* etcd-prefix", Refused(OTHER_DATA)),
     ("encryption-provider-config*", Refused("its keys would protect nothing, as Secrets are encrypted with the cluster's own; remove it, and give the file to `xebec import`")),
     ("anonymous-auth oidc-* authentication-* token-auth-file authorization-* service-account-* api-audiences", Same),
