@@ -107,10 +107,10 @@ pub async fn report_some(mut options: Options, all: bool, counts: fn(&str) -> bo
         let can_join = !role.has_begun() && !master.iter().any(|failure| failure.is_fatal);
         found.push(("master", master));
         if let Some(token) = role.token.as_deref().filter(|_| can_join) {
-            match token::check(role, url, token).await {
-                Ok(client) => {
+            match token::check(role, url, token, cluster::applicant(&options)).await {
+                Ok(verdict) => {
                     found.push(("token", Vec::new()));
-                    let answer = cluster::check(&options, client).await;
+                    let answer = cluster::failures(role.service, verdict);
                     found.extend(answer.map(|failures| ("cluster", failures)));
                 }
                 Err(failure) => found.push(("token", vec![failure])),
@@ -126,7 +126,10 @@ pub async fn report_some(mut options: Options, all: bool, counts: fn(&str) -> bo
         ));
     }
     let mut errors = Vec::new();
-    for (name, lacks) in found.into_iter().filter(|(name, _)| counts(name)) {
+    for (name, mut lacks) in found.into_iter().filter(|(name, _)| counts(name)) {
+        if !machine::is_root() {
+            lacks.iter_mut().for_each(excuse_missing_permission);
+        }
         if all && lacks.is_empty() {
             println!("ok       {name}");
         }
@@ -147,6 +150,16 @@ pub async fn report_some(mut options: Options, all: bool, counts: fn(&str) -> bo
         errors.join(", ")
     );
     Ok(())
+}
+
+/// Turns an error into a warning if it shows only that this user lacks a permission, which the service has as root.
+fn excuse_missing_permission(failure: &mut PreflightFailure) {
+    let what = failure.what.to_lowercase();
+    let causes = ["permission denied", "operation not permitted"];
+    if failure.is_fatal && causes.iter().any(|cause| what.contains(cause)) {
+        failure.is_fatal = false;
+        failure.fix = "check again as root".to_owned();
+    }
 }
 
 fn flags(options: &Options) -> Vec<PreflightFailure> {
@@ -263,4 +276,25 @@ fn disk(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
         );
         PreflightFailure::warning(what, "free up space, or add --data-dir DIR")
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::errno::Errno;
+
+    use super::*;
+
+    #[test]
+    fn only_a_missing_permission_is_excused() {
+        for (errno, is_fatal) in [
+            (Errno::EACCES, false),
+            (Errno::EPERM, false),
+            (Errno::ENOENT, true),
+        ] {
+            let what = format!("cannot read a: {}", std::io::Error::from(errno));
+            let mut failure = PreflightFailure::fatal(what, "correct the flag");
+            excuse_missing_permission(&mut failure);
+            assert_eq!(failure.is_fatal, is_fatal, "{errno}");
+        }
+    }
 }

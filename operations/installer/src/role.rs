@@ -1,5 +1,6 @@
 //! The settings of a master, node or witness that its installation and its checks depend on.
 
+use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use machine::service::Service;
@@ -41,13 +42,14 @@ impl Role {
         }
     }
 
-    /// Whether the machine is part of a cluster already.
+    /// Whether the machine is part of a cluster already. It is true if this user may not look into the data directory.
     pub fn has_begun(&self) -> bool {
         let marker = match self.service {
             Service::SERVER => "server/store",
             Service::WITNESS => "witness/store",
             _ => "agent/pki/ca.crt",
         };
-        self.data_dir.join(marker).exists()
+        let exists = self.data_dir.join(marker).try_exists();
+        exists.unwrap_or_else(|error| error.kind() == ErrorKind::PermissionDenied)
     }
 }

@@ -17,10 +17,11 @@ use serde_json::{Value, json};
 
 use tokio::sync::watch;
 
+use super::admission::{self, Admission};
 use super::bundle::Bundle;
 use super::join::{DryRun, JoinRequest, JoinResponse};
-use super::member::{peer_url, runs};
-use super::{CertificatesApi, PATH, encryption, kubernetes_version, settings, witness};
+use super::member::peer_url;
+use super::{CertificatesApi, PATH, encryption, kubernetes_version, node_name, settings, witness};
 use crate::backups;
 use crate::redundancy::Redundancy;
 
@@ -28,15 +29,6 @@ use crate::join_token::BootstrapToken;
 
 /// The prefix of the user name that a joining master's bootstrap token authenticates as.
 const JOINING_USER: &str = "system:bootstrap:";
-
-/// How a joining machine becomes a member of the store.
-enum Admission {
-    New,
-    /// An interrupted join has already added its member.
-    Resumed,
-    /// It replaces the member with this id, which never had a vote, so that nothing is lost.
-    Replacing(u64),
-}
 
 /// The handler of `/xebec/masters`, on each master.
 pub struct Masters {
@@ -187,33 +179,17 @@ impl Masters {
         }
     }
 
-    /// Refuses a master whose settings, version or Node do not suit the cluster.
-    async fn check_join(
-        &self,
-        master: &JoinRequest,
-        headers: &http::HeaderMap,
-    ) -> Result<(), Status> {
-        if master.name.is_empty() {
-            return Err(Status::bad_request("a master needs a name"));
-        }
-        settings::check_join(&master.settings, &self.server)
-            .map_err(|error| refused(error.to_string()))?;
-        kubernetes_version::check_join(&self.store, &master.settings).await?;
-        super::node_name::check(&self.store, &master.name, headers).await
-    }
-
     async fn join(&self, request: &ExtensionRequest<'_>) -> Result<Value, Status> {
         let secret = token_secret(request)?;
-        if let Ok(DryRun { dry_run: master }) = serde_json::from_slice::<DryRun>(&request.body) {
-            self.check_join(&master, request.headers).await?;
-            let members = self.members().await?;
-            self.admit(&members, &master.name, &master.peer_url, false)
-                .await?;
+        let node_key = request.headers.get(node_name::HEADER);
+        let node_key = node_key.map(|key| key.to_str().unwrap_or_default());
+        if let Ok(DryRun { dry_run }) = serde_json::from_slice(&request.body) {
+            admission::dry_run_master(&self.store, &self.server, &dry_run, node_key).await?;
             return Ok(json!({}));
         }
         let master: JoinRequest = serde_json::from_slice(&request.body)
             .map_err(|error| Status::bad_request(error.to_string()))?;
-        self.check_join(&master, request.headers).await?;
+        admission::check_master(&self.store, &self.server, &master, node_key).await?;
         let members = self.add(&master.name, &master.peer_url, false).await?;
         let bundle = Bundle::read(&self.server).map_err(Status::internal_error)?;
         let encrypted =
@@ -233,6 +209,10 @@ impl Masters {
 
     /// Handles a witness's join request. The response contains no secrets.
     async fn join_witness(&self, request: &ExtensionRequest<'_>) -> Result<Value, Status> {
+        if let Ok(DryRun { dry_run }) = serde_json::from_slice(&request.body) {
+            admission::dry_run_witness(&self.store, &dry_run).await?;
+            return Ok(json!({}));
+        }
         let witness::JoinRequest {
             name,
             address,
@@ -284,8 +264,7 @@ impl Masters {
     /// Adds a member to the store, or reuses the member that an interrupted join added earlier. Returns all members.
     async fn add(&self, name: &str, url: &str, is_witness: bool) -> Result<Vec<Member>, Status> {
         let members = self.members().await?;
-        let admission = self.admit(&members, name, url, is_witness).await?;
-        match admission {
+        match admission::admit(&self.store, &members, name, url, is_witness).await? {
             Admission::New => {}
             Admission::Resumed => return Ok(members),
             Admission::Replacing(id) => {
@@ -299,67 +278,6 @@ impl Masters {
             self.store.member_add(urls, false).await
         };
         added.map(|(_, members)| members).map_err(status)
-    }
-
-    /// Decides whether a machine with this name and peer URL may join `members`. Changes nothing.
-    async fn admit(
-        &self,
-        members: &[Member],
-        name: &str,
-        url: &str,
-        is_witness: bool,
-    ) -> Result<Admission, Status> {
-        let own = self.store.status().member_id;
-        if members
-            .iter()
-            .any(|member| member.id == own && member.peer_urls.is_empty())
-        {
-            return Err(refused(
-                "this master accepts no peers: it runs with --store-peer-port 0",
-            ));
-        }
-        let at_url = |member: &&Member| member.peer_urls.iter().any(|its| its == url);
-        let held = members.iter().find(at_url);
-        let held = held.or_else(|| members.iter().find(|member| member.name == name));
-        let witness = members
-            .iter()
-            .find(|member| self.store.is_witness(member.id));
-        if let Some(witness) = witness {
-            let resumes = is_witness && witness.name.is_empty() && at_url(&witness);
-            if resumes {
-                return Ok(Admission::Resumed);
-            }
-            if is_witness || held.is_some_and(|held| held.id == witness.id) {
-                return Err(refused(format!(
-                    "there is a witness {:?} already, at {}; to replace it, first run `xebec member remove {:x}`",
-                    witness.name,
-                    witness.peer_urls.join(", "),
-                    witness.id
-                )));
-            }
-        }
-        match held {
-            None => Ok(Admission::New),
-            Some(_) if is_witness => {
-                Err(refused("a master has this name or address: choose another"))
-            }
-            Some(member) if member.name.is_empty() => Ok(Admission::Resumed),
-            Some(member) if runs(member).await => Err(refused(format!(
-                "a master {:?} runs at {}: give this one another name and address, or remove that one first with \
-                 `xebec member remove {:x}`",
-                member.name,
-                member.peer_urls.join(", "),
-                member.id
-            ))),
-            Some(member) if self.store.has_vote(member.id) => Err(refused(format!(
-                "there is a master {:?} already, at {}; if its data is lost, remove it first with `xebec member remove \
-                 {:x}`",
-                member.name,
-                member.peer_urls.join(", "),
-                member.id
-            ))),
-            Some(member) => Ok(Admission::Replacing(member.id)),
-        }
     }
 }
 
@@ -385,11 +303,11 @@ fn token_secret(request: &ExtensionRequest<'_>) -> Result<String, Status> {
     Ok(bearer.secret)
 }
 
-fn refused(why: impl Into<String>) -> Status {
+pub(crate) fn refused(why: impl Into<String>) -> Status {
     Status::new(409, Reason::Conflict, why.into())
 }
 
-fn status(error: Error) -> Status {
+pub(crate) fn status(error: Error) -> Status {
     match error {
         Error::NoLeader
         | Error::Timeout

@@ -51,8 +51,8 @@ impl JoinRequest {
 /// A join request that is only validated. It is nested, so that a master before 0.5 rejects it as malformed and adds no member.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct DryRun {
-    pub dry_run: JoinRequest,
+pub struct DryRun<T> {
+    pub dry_run: T,
 }
 
 /// The response to a master's join request.

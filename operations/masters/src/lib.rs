@@ -11,6 +11,7 @@
 //! (`reset`, ADR 0063) gives the store a new cluster id, and `fencing` stops the former masters. A `witness` is a member that has none of
 //! the shared files.
 
+mod admission;
 mod alarms;
 pub mod backups;
 mod bundle;
@@ -67,7 +68,6 @@ pub use journal::JournalHost;
 pub use member::{
     Member, Timers, ended, failed_start, open, reset, socket_address, warn_about_two,
 };
-pub use node_name::is_taken as is_node_name_taken;
 pub use options::Options;
 pub use rejoin::request as request_rejoin;
 pub use reset::{Restore, reset as reset_store};

@@ -1,7 +1,6 @@
 //! Refuses a master that would join with the name of another machine's Node, before it is given the cluster's keys.
 
 use api_machinery::{Reason, Status};
-use http::HeaderMap;
 use k8s_openapi::api::core::v1::Node;
 use raft_store::{KeyRange, RangeRequest, Store};
 
@@ -16,21 +15,30 @@ pub fn is_taken(node: &Node, key: &str) -> bool {
     }
 }
 
-pub async fn check(store: &Store, name: &str, headers: &HeaderMap) -> Result<(), Status> {
-    let Some(key) = headers.get(HEADER) else {
-        return Ok(());
-    };
+/// Reads the Node with this name.
+pub async fn find(store: &Store, name: &str) -> Result<Option<Node>, Status> {
     let request = RangeRequest {
         range: KeyRange::single(bytes::Bytes::from(format!("/registry/minions/{name}"))),
         ..RangeRequest::default()
     };
     let found = store.range(request).await;
     let found = found.map_err(|error| Status::service_unavailable(error.to_string()))?;
-    let Some(stored) = found.kvs.first() else {
+    let node = found
+        .kvs
+        .first()
+        .map(|stored| serde_json::from_slice(&stored.value));
+    node.transpose().map_err(Status::internal_error)
+}
+
+/// `key` is `None` for a master that runs no node.
+pub async fn check(store: &Store, name: &str, key: Option<&str>) -> Result<(), Status> {
+    let Some(key) = key else {
         return Ok(());
     };
-    let node: Node = serde_json::from_slice(&stored.value).map_err(Status::internal_error)?;
-    if !is_taken(&node, key.to_str().unwrap_or_default()) {
+    if !find(store, name)
+        .await?
+        .is_some_and(|node| is_taken(&node, key))
+    {
         return Ok(());
     }
     let message = node::NameTaken(name.to_owned()).to_string();

@@ -13,7 +13,7 @@ mod spake2;
 use std::collections::BTreeSet;
 
 pub use api::{Api, Issuer};
-pub use client::{ExchangeError, exchange};
+pub use client::{ExchangeError, check, exchange};
 pub use handshake::Scope;
 pub use record::adopt_flags;
 

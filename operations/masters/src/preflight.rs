@@ -1,15 +1,15 @@
 //! What would stop a master's start or its join, found by the same code without changing anything.
 
-use std::net::SocketAddr;
+mod applicant;
 
 use anyhow::Result;
-use http::header::CONTENT_TYPE;
 use raft_store::Bootstrap;
 
-use crate::join::{self, DryRun, JoinRequest, Start};
+pub use applicant::{Applicant, Verdict};
+
+use crate::join::{self, Start};
 use crate::join_token::Token;
-use crate::member::peer_url;
-use crate::{Options, PATH, node_name, peers, rejoin, staging};
+use crate::{Options, peers, rejoin, staging};
 
 /// Returns whether a start would find no store. It is false if this user cannot tell, and while a restore or rejoin is under way.
 pub fn lacks_store(options: &Options) -> bool {
@@ -38,40 +38,9 @@ pub fn check_start(options: &Options, peer_port: u16) -> Result<()> {
     }
 }
 
-/// Sends the join request as a dry run, and returns why the cluster would refuse it. A cluster that is unavailable, or whose master is
-/// older than 0.5, gives no reason.
-pub async fn join_rejection(
-    client: &kube::Client,
-    options: &Options,
-    name: &str,
-    peer: SocketAddr,
-) -> Option<String> {
-    let dry_run = JoinRequest::new(options, name, peer_url(peer.ip(), peer.port()));
-    let body = serde_json::to_vec(&DryRun { dry_run }).ok()?;
-    let mut request = http::Request::post(PATH).header(CONTENT_TYPE, "application/json");
-    if !options.disable_agent {
-        let key = node::NodeKey::expected_public(&options.data_dir.join("agent"));
-        request = request.header(node_name::HEADER, key.ok()?);
-    }
-    let request = request.body(body).ok()?;
-    match client.request::<serde_json::Value>(request).await {
-        Err(kube::Error::Api(status)) if status.code == 409 => Some(status.message.clone()),
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_dry_run_is_never_read_as_a_join_request() {
-        let dry_run = JoinRequest::new(&Options::default(), "a", "https://192.0.2.1:2380".into());
-        let real = serde_json::to_vec(&dry_run).unwrap();
-        let nested = serde_json::to_vec(&DryRun { dry_run }).unwrap();
-        assert!(serde_json::from_slice::<JoinRequest>(&nested).is_err());
-        assert!(serde_json::from_slice::<DryRun>(&real).is_err());
-    }
 
     #[test]
     fn flags_of_a_join_are_checked_only_while_there_is_no_store() {

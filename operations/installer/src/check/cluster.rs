@@ -1,75 +1,39 @@
-//! Checks that the cluster would admit this machine with its name and settings, without joining.
+//! Describes this machine to the cluster, and reports whether the cluster would admit its name and settings.
 
-use std::time::Duration;
-
-use k8s_openapi::api::core::v1::Node;
-use kube::{Api, Client};
 use machine::service::Service;
-use masters::preflight::{join_rejection, lacks_store};
-use node::{NameTaken, NodeKey, PreflightFailure};
+use masters::preflight::{Applicant, Verdict};
+use node::PreflightFailure;
 
 use super::Options;
 
-const TIMEOUT: Duration = Duration::from_secs(15);
+const NAME_FIX: &str = "give another --node-name, or free the name";
 
-/// `client` has the machine's join token. Returns `None` if the check does not apply, or if the cluster did not respond in time.
-pub async fn check(options: &Options, client: Option<Client>) -> Option<Vec<PreflightFailure>> {
-    let (role, client) = (&options.role, client?);
-    let name = role
-        .node_name
-        .clone()
-        .or_else(|| machine::node_name().ok())?;
-    if role.service == Service::AGENT {
-        // A user who cannot read the key cannot tell whether the Node is this machine's.
-        let key = NodeKey::expected_public(&role.data_dir.join("agent")).ok()?;
-        let nodes = Api::<Node>::all(client);
-        let found = tokio::time::timeout(TIMEOUT, nodes.get_opt(&name)).await;
-        let failure = found.ok()?.ok()?.and_then(|node| taken(&node, &name, &key));
-        return Some(Vec::from_iter(failure));
+/// Returns `None` if there is nothing to ask the cluster.
+pub fn applicant(options: &Options) -> Option<Applicant> {
+    let role = &options.role;
+    let name = role.node_name.clone();
+    let name = name.or_else(|| machine::node_name().ok())?;
+    match role.service {
+        Service::AGENT => Applicant::agent(&role.data_dir, name),
+        Service::WITNESS => Some(Applicant::witness(name, options.peer_address()?)),
+        _ => Applicant::master(options.master.as_ref()?, &name, options.peer_address()?),
     }
-    let master = options
-        .master
-        .as_ref()
-        .filter(|master| lacks_store(master))?;
-    let rejection = join_rejection(&client, master, &name, options.peer_address()?);
-    let rejection = tokio::time::timeout(TIMEOUT, rejection).await.ok()?;
-    Some(Vec::from_iter(rejection.map(|why| {
+}
+
+/// Returns `None` if the cluster has not decided.
+pub fn failures(service: Service, verdict: Verdict) -> Option<Vec<PreflightFailure>> {
+    let refused = |machine: &str, why: String| {
         PreflightFailure::fatal(
-            format!("the cluster would refuse this master: {why}"),
+            format!("the cluster would refuse this {machine}: {why}"),
             "correct that, and check again",
         )
-    })))
-}
-
-fn taken(node: &Node, name: &str, key: &str) -> Option<PreflightFailure> {
-    masters::is_node_name_taken(node, key).then(|| PreflightFailure {
-        // A Node without a key may be that of a kubelet that has just stopped here. Its name is free once it is no longer Ready.
-        is_fatal: NodeKey::of(node).is_some(),
-        what: NameTaken(name.to_owned()).to_string(),
-        fix: "give another --node-name, or free the name".to_owned(),
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn only_the_key_of_another_machine_is_an_error() {
-        for (owner, ready, is_fatal) in [
-            (Some("own"), "True", None),
-            (Some("other"), "Unknown", Some(true)),
-            (None, "True", Some(false)),
-            (None, "Unknown", None),
-        ] {
-            let annotations = owner.map(|key| json!({"xebec.io/node-key": key}));
-            let node = json!({"metadata": {"annotations": annotations},
-                "status": {"conditions": [{"type": "Ready", "status": ready}]}});
-            let node: Node = serde_json::from_value(node).unwrap();
-            let found = taken(&node, "a", "own").map(|failure| failure.is_fatal);
-            assert_eq!(found, is_fatal, "{owner:?} {ready}");
-        }
-    }
+    };
+    Some(vec![match (verdict, service) {
+        (Verdict::Unknown, _) => return None,
+        (Verdict::Admitted, _) => return Some(Vec::new()),
+        (Verdict::NameInUse(why), _) => PreflightFailure::warning(why, NAME_FIX),
+        (Verdict::Refused(why), Service::AGENT) => PreflightFailure::fatal(why, NAME_FIX),
+        (Verdict::Refused(why), Service::WITNESS) => refused("witness", why),
+        (Verdict::Refused(why), _) => refused("master", why),
+    }])
 }

@@ -43,12 +43,12 @@ fn shared(listeners: &[Listener]) -> impl Iterator<Item = PreflightFailure> {
     })
 }
 
-/// Whether a process has a socket on this local port.
+/// Whether a process has a socket on this local port. It is true if this user may not list the process's files.
 fn holds(pid: u32, port: u16) -> bool {
-    let files = std::fs::read_dir(format!("/proc/{pid}/fd"))
-        .into_iter()
-        .flatten()
-        .flatten();
+    let files = match std::fs::read_dir(format!("/proc/{pid}/fd")) {
+        Ok(files) => files.flatten(),
+        Err(error) => return error.kind() == ErrorKind::PermissionDenied,
+    };
     let files: Vec<_> = files
         .filter_map(|file| file.path().read_link().ok())
         .collect();

@@ -11,7 +11,8 @@ use kube::{Api, Client};
 use machine::service::Service;
 use masters::PATH;
 use masters::join_token::{self, JoinToken};
-use masters::pre_shared::{ExchangeError, PreSharedToken, exchange};
+use masters::pre_shared::{self, ExchangeError, PreSharedToken};
+use masters::preflight::{Applicant, Verdict};
 use node::{EnrollError, PreflightFailure, TokenClient};
 use serde_json::json;
 
@@ -19,19 +20,24 @@ use crate::Role;
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Returns a client with the accepted token, if one could be built.
+/// If the cluster accepts the token, returns its verdict on the `applicant`.
 pub async fn check(
     role: &Role,
     url: &str,
     token: &str,
-) -> Result<Option<Client>, PreflightFailure> {
+    applicant: Option<Applicant>,
+) -> Result<Verdict, PreflightFailure> {
     if let Some(token) = role.pre_shared_token() {
-        let token = check_pre_shared(role, url, &token).await?;
-        let client = tokio::time::timeout(TIMEOUT, connect(url, &token)).await;
-        return Ok(client.ok().and_then(|client| client.ok()));
+        return check_pre_shared(role, url, &token, applicant.as_ref()).await;
     }
     match tokio::time::timeout(TIMEOUT, verify(role, url, token)).await {
-        Ok(Ok(client)) => Ok(Some(client)),
+        Ok(Ok(client)) => Ok(match applicant {
+            Some(applicant) => {
+                let verdict = tokio::time::timeout(TIMEOUT, applicant.ask(&client)).await;
+                verdict.unwrap_or(Verdict::Unknown)
+            }
+            None => Verdict::Unknown,
+        }),
         Ok(Err(error)) => Err(PreflightFailure::fatal(
             describe(&error),
             advice(role, &error),
@@ -86,12 +92,17 @@ async fn check_pre_shared(
     role: &Role,
     url: &str,
     token: &PreSharedToken,
-) -> Result<JoinToken, PreflightFailure> {
-    let exchanged = exchange(url, role.token_role(), token).await;
-    exchanged.map_err(|error| match error {
+    applicant: Option<&Applicant>,
+) -> Result<Verdict, PreflightFailure> {
+    let checked = pre_shared::check(url, role.token_role(), token, applicant).await;
+    checked.map_err(|error| match error {
         ExchangeError::Unavailable(why) => PreflightFailure::warning(
             format!("{url} cannot verify the token yet: {why}"),
             "start that master; this machine will wait for it",
+        ),
+        error @ ExchangeError::CannotCheck => PreflightFailure::warning(
+            error.to_string(),
+            "upgrade that master, or let the start verify the token",
         ),
         error @ ExchangeError::NotSet => {
             PreflightFailure::fatal(error.to_string(), create_advice(role))

@@ -21,6 +21,7 @@ use super::record::{KEY, Record};
 use super::spake2::{Message, Side};
 use super::{EXCHANGE, PATH, PreSharedToken};
 use crate::join_token::{BootstrapToken, JoinToken, NAMESPACE, Role};
+use crate::preflight::{Applicant, Verdict};
 use crate::{json_key, server_token};
 
 /// The maximum number of unfinished token exchanges. A further exchange evicts the oldest.
@@ -44,6 +45,8 @@ struct Session {
 struct Attempt {
     session: Session,
     proof: String,
+    /// The question of a check, which gets no join token.
+    question: Option<String>,
     response: oneshot::Sender<Result<Value, Status>>,
 }
 
@@ -79,7 +82,14 @@ impl Extension for Api {
                         scope,
                         message,
                     } => self.start(role, scope, &message).await,
-                    Request::Finish { session, proof } => self.finish(session, proof).await,
+                    Request::Finish { session, proof } => {
+                        self.verify(self.take(session).await?, proof, None).await
+                    }
+                    Request::Check {
+                        session,
+                        proof,
+                        question,
+                    } => self.check(session, proof, question).await,
                 }
             }
             (&Method::PUT, _) => {
@@ -149,19 +159,43 @@ impl Api {
         }))
     }
 
-    async fn finish(&self, id: SessionId, proof: String) -> Result<Value, Status> {
+    /// Answers the question of `xebec check`, and changes nothing.
+    async fn check(&self, id: SessionId, proof: String, question: String) -> Result<Value, Status> {
+        let session = self.take(id).await?;
+        let (role, key) = (session.role, session.key.clone());
+        self.verify(session, proof, Some(question.clone())).await?;
+        let verdict = match serde_json::from_str::<Applicant>(&question) {
+            Ok(applicant) if applicant.role() == role => {
+                applicant.review(&self.store, &self.server).await
+            }
+            _ => Verdict::Unknown,
+        };
+        Ok(json!(key.answer(&verdict).map_err(unavailable)?))
+    }
+
+    /// Removes an unfinished exchange, so that it allows only one guess.
+    async fn take(&self, id: SessionId) -> Result<Session, Status> {
         let session = {
             let mut sessions = self.sessions.lock().await;
             let place = sessions.iter().position(|session| session.id == id);
             place.and_then(|place| sessions.remove(place))
         };
         let session = session.filter(|session| session.begun.elapsed() < SESSION_TIMEOUT);
-        let session = session
-            .ok_or_else(|| unavailable("the exchange has expired, or began at another master"))?;
+        session.ok_or_else(|| unavailable("the exchange has expired, or began at another master"))
+    }
+
+    /// Has the [`Issuer`] verify a proof. Without a `question`, the response holds a join token.
+    async fn verify(
+        &self,
+        session: Session,
+        proof: String,
+        question: Option<String>,
+    ) -> Result<Value, Status> {
         let (response, outcome) = oneshot::channel();
         let queued = self.attempts.try_send(Attempt {
             session,
             proof,
+            question,
             response,
         });
         queued.map_err(|_| Status::too_many_requests("too many machines are joining", 1))?;
@@ -199,12 +233,16 @@ impl Issuer {
         while let Some(Attempt {
             session,
             proof,
+            question,
             response,
         }) = queue.recv().await
         {
             // A machine that no longer waits for the response tries again.
-            if session.key.verifies(&proof) {
-                let _ = response.send(issue(&session, admin, pki).await.map_err(unavailable));
+            if session.key.verifies(&proof, question.as_deref()) {
+                let _ = response.send(match question {
+                    Some(_) => Ok(Value::Null),
+                    None => issue(&session, admin, pki).await.map_err(unavailable),
+                });
                 continue;
             }
             let _ = response.send(Err(Status::new(

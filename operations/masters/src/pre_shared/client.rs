@@ -12,6 +12,7 @@ use super::handshake::{self, Challenge, Grant, Request, Scope, SessionKey};
 use super::spake2::Side;
 use super::{EXCHANGE, PATH, PreSharedToken};
 use crate::join_token::{JoinToken, Role};
+use crate::preflight::{Applicant, Verdict};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of an exchange request. It is longer than a master takes to process a full queue of wrong proofs.
@@ -34,6 +35,10 @@ pub enum ExchangeError {
     Wrong,
     #[error("the server did not prove that it knows the pre-shared token; nothing secret was sent")]
     Unproven,
+    #[error(
+        "a master of version 0.4 cannot verify a pre-shared token without creating a join token"
+    )]
+    CannotCheck,
 }
 
 /// Gets a join token from the master at `url`.
@@ -42,6 +47,29 @@ pub async fn exchange(
     role: Role,
     token: &PreSharedToken,
 ) -> Result<JoinToken, ExchangeError> {
+    let (key, grant) = prove(url, role, token, None).await?;
+    key.open(&grant).ok_or(ExchangeError::Unproven)
+}
+
+/// Has the master at `url` verify the token and judge the `applicant`. Changes nothing in the cluster.
+pub async fn check(
+    url: &str,
+    role: Role,
+    token: &PreSharedToken,
+    applicant: Option<&Applicant>,
+) -> Result<Verdict, ExchangeError> {
+    let question = serde_json::to_string(&applicant).expect("the applicant is JSON");
+    let (key, grant) = prove(url, role, token, Some(&question)).await?;
+    key.open_answer(&grant).ok_or(ExchangeError::Unproven)
+}
+
+/// Runs the exchange with each of the cluster's tokens that admits the role, until one is right.
+async fn prove(
+    url: &str,
+    role: Role,
+    token: &PreSharedToken,
+    question: Option<&str>,
+) -> Result<(SessionKey, Grant), ExchangeError> {
     let uri = url.parse().ok().filter(|_| url.starts_with("https://"));
     let mut config = Config::new(uri.ok_or_else(|| ExchangeError::Url(url.to_owned()))?);
     // Trust comes from the exchange, whose result names the CA.
@@ -53,7 +81,7 @@ pub async fn exchange(
     let client = Client::try_from(config).map_err(classified)?;
     let mut failure = ExchangeError::NotSet;
     for scope in Scope::admitting(role) {
-        match attempt(&client, role, *scope, token).await {
+        match attempt(&client, role, *scope, token, question).await {
             Err(ExchangeError::NotSet) => {}
             Err(ExchangeError::Wrong) => failure = ExchangeError::Wrong,
             outcome => return outcome,
@@ -67,7 +95,8 @@ async fn attempt(
     role: Role,
     scope: Scope,
     token: &PreSharedToken,
-) -> Result<JoinToken, ExchangeError> {
+    question: Option<&str>,
+) -> Result<(SessionKey, Grant), ExchangeError> {
     let (own, message) = handshake::start(Side::Client, role, token);
     let Challenge { session, message } = post(
         client,
@@ -79,15 +108,16 @@ async fn attempt(
     )
     .await?;
     let key = SessionKey::agree(own, &message).ok_or(ExchangeError::Unproven)?;
-    let grant: Grant = post(
-        client,
-        &Request::Finish {
+    let proof = key.proof(question);
+    let request = match question.map(str::to_owned) {
+        Some(question) => Request::Check {
             session,
-            proof: key.proof(),
+            proof,
+            question,
         },
-    )
-    .await?;
-    key.open(&grant).ok_or(ExchangeError::Unproven)
+        None => Request::Finish { session, proof },
+    };
+    Ok((key, post(client, &request).await?))
 }
 
 async fn post<T: DeserializeOwned>(client: &Client, request: &Request) -> Result<T, ExchangeError> {
@@ -106,6 +136,7 @@ fn classified(error: kube::Error) -> ExchangeError {
         return ExchangeError::Unavailable(health::describe(&error));
     };
     match status.code {
+        400 if status.message.starts_with("unknown variant `check`") => ExchangeError::CannotCheck,
         409 => ExchangeError::Wrong,
         410 => ExchangeError::NotSet,
         401 | 403 | 404 => ExchangeError::Unavailable(

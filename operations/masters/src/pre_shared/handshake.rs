@@ -10,6 +10,7 @@ use super::PreSharedToken;
 use super::spake2::{Message, Side, Spake2};
 use crate::encryption;
 use crate::join_token::{JoinToken, Role};
+use crate::preflight::Verdict;
 
 pub type SessionId = [u8; 16];
 
@@ -44,6 +45,13 @@ pub enum Request {
     },
     /// Finishes an exchange with the machine's proof. The response is a [`Grant`].
     Finish { session: SessionId, proof: String },
+    /// Finishes an exchange without a join token, and asks whether the cluster would admit the machine. `question` is the JSON of an
+    /// optional `Applicant`. The response is a [`Grant`] that holds a [`Verdict`].
+    Check {
+        session: SessionId,
+        proof: String,
+        question: String,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -67,6 +75,7 @@ pub fn start(side: Side, role: Role, token: &PreSharedToken) -> (Spake2, Message
     )
 }
 
+#[derive(Clone)]
 pub struct SessionKey([u8; 64]);
 
 impl SessionKey {
@@ -81,12 +90,18 @@ impl SessionKey {
         ))
     }
 
-    pub fn proof(&self) -> String {
-        self.derive("proof")
+    /// Returns the machine's proof. That of a check covers its `question`, so that a relay can neither change the question nor use the
+    /// proof to have a join token created.
+    pub fn proof(&self, question: Option<&str>) -> String {
+        match question {
+            Some(question) => self.derive(&format!("check {question}")),
+            None => self.derive("proof"),
+        }
     }
 
-    pub fn verifies(&self, proof: &str) -> bool {
-        constant_time::verify_slices_are_equal(self.proof().as_bytes(), proof.as_bytes()).is_ok()
+    pub fn verifies(&self, proof: &str, question: Option<&str>) -> bool {
+        let expected = self.proof(question);
+        constant_time::verify_slices_are_equal(expected.as_bytes(), proof.as_bytes()).is_ok()
     }
 
     pub fn grant(&self, token: &JoinToken) -> anyhow::Result<Grant> {
@@ -99,6 +114,18 @@ impl SessionKey {
         encryption::decrypt_text(&self.derive("grant"), &grant.encrypted)?
             .parse()
             .ok()
+    }
+
+    pub fn answer(&self, verdict: &Verdict) -> anyhow::Result<Grant> {
+        let encrypted =
+            encryption::encrypt_text(&self.derive("verdict"), &serde_json::to_string(verdict)?)?;
+        Ok(Grant { encrypted })
+    }
+
+    /// Decrypts the verdict in `grant`. Returns `None` if the other side derived a different key.
+    pub fn open_answer(&self, grant: &Grant) -> Option<Verdict> {
+        let text = encryption::decrypt_text(&self.derive("verdict"), &grant.encrypted)?;
+        Some(serde_json::from_str(&text).unwrap_or(Verdict::Unknown))
     }
 }
 
@@ -122,8 +149,11 @@ mod tests {
             let (server, second) = start(Side::Server, role, &PreSharedToken(token.into()));
             let client = SessionKey::agree(client, &second).unwrap();
             let server = SessionKey::agree(server, &first).unwrap();
-            assert_eq!(server.verifies(&client.proof()), is_right);
-            assert!(!server.verifies(""));
+            assert_eq!(server.verifies(&client.proof(None), None), is_right);
+            assert!(!server.verifies("", None));
+            let of_check = client.proof(Some("a"));
+            assert_eq!(server.verifies(&of_check, Some("a")), is_right);
+            assert!(!server.verifies(&of_check, Some("b")) && !server.verifies(&of_check, None));
             assert!(
                 client.open(&server.grant(&granted).unwrap()) == is_right.then(|| granted.clone())
             );

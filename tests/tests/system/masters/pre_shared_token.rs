@@ -69,6 +69,31 @@ fn restore(snapshot: &Path, into: &Path, token: &str) -> Result<Output> {
     run(command.env("XEBEC_TOKEN", token), "")
 }
 
+fn a_check_creates_no_token(
+    network: &Network,
+    first: &Machine,
+    join: &str,
+    server: &str,
+) -> Result<()> {
+    let (host, kubectl) = (network.host(17)?, first.kubectl()?);
+    let secrets = || kubectl.run("get secrets --namespace kube-system -o name");
+    let before = secrets()?;
+    for (role, master, name, token, expected) in [
+        ("agent", server, "new", AGENT_TOKEN, "ok       cluster"),
+        ("agent", server, "agent-13", TOKEN, "another machine"),
+        ("server", join, "first", TOKEN, "refuse this master"),
+        ("server", join, "new", AGENT_TOKEN, "ERROR    token"),
+        ("witness", join, "new", TOKEN, "refuse this witness"),
+    ] {
+        let mut command = host.command(binary()?);
+        command.args(["check", role, master, "--data-dir=absent"]);
+        command.args(["--node-name", name, "--token", token]);
+        contains(&run(&mut command, "")?.stdout, expected)?;
+    }
+    ensure!(secrets()? == before, "a check created a Secret");
+    Ok(())
+}
+
 #[test]
 fn machines_with_a_pre_shared_token_can_start_before_the_first_master() -> Result<()> {
     let network = Network::new()?;
@@ -100,6 +125,7 @@ fn machines_with_a_pre_shared_token_can_start_before_the_first_master() -> Resul
         "server-11",
     )?;
     decrypts_snapshots(&first)?;
+    a_check_creates_no_token(&network, &first, &join, &server)?;
 
     let wrong = "not the cluster's pre-shared token";
     is_rejected(start(&network, 14, "server", &[&join], AGENT_TOKEN)?, wrong)?;

@@ -11,7 +11,7 @@ const NEW_TOKEN: &str = "xebec token create";
 /// The failures, each as the command, the cause that it must name, and its advice. Words in capitals are placeholders for values that the
 /// test knows only at run time.
 #[rustfmt::skip]
-const FAILURES: [(&str, &str, &str); 28] = [
+const FAILURES: [(&str, &str, &str); 29] = [
     ("check agent --server NOBODY --token TOKEN", "Connection refused", "correct the URL"),
     ("check agent --server http://127.0.0.1:6443 --token TOKEN", "not of the form https://HOST:6443", "correct the URL"),
     ("check agent --server MASTER --token FOREIGN", "token:", "name a master of the token's cluster"),
@@ -28,6 +28,7 @@ const FAILURES: [(&str, &str, &str); 28] = [
     ("check agent --server MASTER --token TOKEN --data-dir new --node-name taken", "belongs to another machine", "kubectl delete node taken"),
     ("check server --join MASTER --token JOINING --data-dir new --node-name taken", "belongs to another machine", "kubectl delete node taken"),
     ("check server --join MASTER --token JOINING --data-dir new --cluster-domain a.example", "has cluster.local, not a.example", "leave the flag out"),
+    ("check witness --join MASTER --token WITNESSING --data-dir new --node-name FIRST", "the cluster would refuse this witness", "correct that"),
     ("check server --token JOINING --data-dir new", "--token needs --join", "add --join"),
     ("check server --data-dir twice.yaml/data", "--data-dir: cannot write", "name another path"),
     ("check server --write-kubeconfig etc", "cannot write etc: is a directory", "name another path"),
@@ -59,6 +60,9 @@ fn each_failure_names_its_cause_and_the_advice_for_it() -> Result<()> {
     kubectl.run(&format!("create -f {}", file.display()))?;
 
     let joining = token(kubectl.kubeconfig(), &["create", "--role", "server"])?;
+    let witnessing = token(kubectl.kubeconfig(), &["create", "--role", "witness"])?;
+    let masters: Value = serde_json::from_str(&kubectl.run("get --raw /xebec/masters")?)?;
+    let first = masters["members"][0]["name"].as_str().unwrap_or_default();
     let token = token(kubectl.kubeconfig(), &["create"])?;
     let (hash, secret) = token.trim().split_once("::").unwrap_or_default();
     let master = config["clusters"][0]["cluster"]["server"].as_str();
@@ -67,6 +71,8 @@ fn each_failure_names_its_cause_and_the_advice_for_it() -> Result<()> {
         ("MASTER", master.unwrap_or_default().to_owned()),
         ("TOKEN", token.trim().to_owned()),
         ("JOINING", joining.trim().to_owned()),
+        ("WITNESSING", witnessing.trim().to_owned()),
+        ("FIRST", first.to_owned()),
         ("FOREIGN", format!("K10{:064}::{secret}", 0)),
         ("LONG", format!("{}.example", "a".repeat(60))),
         ("UNKNOWN", format!("{hash}::abcdef.0123456789abcdef")),

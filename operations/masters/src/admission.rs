@@ -1,0 +1,116 @@
+//! Decides whether a master or a witness may join. Changes nothing, so a join and its dry run share it.
+
+use std::path::Path;
+
+use api_machinery::Status;
+use raft_store::{Member, Store};
+
+use crate::endpoint::{refused, status};
+use crate::join::JoinRequest;
+use crate::member::{peer_url, runs};
+use crate::{kubernetes_version, node_name, settings, witness};
+
+/// How a joining machine becomes a member of the store.
+pub(crate) enum Admission {
+    New,
+    /// An interrupted join has already added its member.
+    Resumed,
+    /// It replaces the member with this id, which never had a vote, so that nothing is lost.
+    Replacing(u64),
+}
+
+/// Refuses a master whose settings, version or Node do not suit the cluster. `server` is the path of `DATA_DIR/server`.
+pub(crate) async fn check_master(
+    store: &Store,
+    server: &Path,
+    master: &JoinRequest,
+    node_key: Option<&str>,
+) -> Result<(), Status> {
+    if master.name.is_empty() {
+        return Err(Status::bad_request("a master needs a name"));
+    }
+    settings::check_join(&master.settings, server).map_err(|error| refused(error.to_string()))?;
+    kubernetes_version::check_join(store, &master.settings).await?;
+    node_name::check(store, &master.name, node_key).await
+}
+
+/// Returns the error with which this master's join would fail.
+pub(crate) async fn dry_run_master(
+    store: &Store,
+    server: &Path,
+    master: &JoinRequest,
+    node_key: Option<&str>,
+) -> Result<(), Status> {
+    check_master(store, server, master, node_key).await?;
+    let members = store.members(true).await.map_err(status)?;
+    admit(store, &members, &master.name, &master.peer_url, false).await?;
+    Ok(())
+}
+
+/// Returns the error with which the store would refuse this witness.
+pub(crate) async fn dry_run_witness(
+    store: &Store,
+    witness: &witness::JoinRequest,
+) -> Result<(), Status> {
+    let members = store.members(true).await.map_err(status)?;
+    let url = peer_url(witness.address.ip(), witness.address.port());
+    admit(store, &members, &witness.name, &url, true).await?;
+    Ok(())
+}
+
+/// Decides whether a machine with this name and peer URL may join `members`. Changes nothing.
+pub(crate) async fn admit(
+    store: &Store,
+    members: &[Member],
+    name: &str,
+    url: &str,
+    is_witness: bool,
+) -> Result<Admission, Status> {
+    let own = store.status().member_id;
+    if members
+        .iter()
+        .any(|member| member.id == own && member.peer_urls.is_empty())
+    {
+        return Err(refused(
+            "this master accepts no peers: it runs with --store-peer-port 0",
+        ));
+    }
+    let at_url = |member: &&Member| member.peer_urls.iter().any(|its| its == url);
+    let held = members.iter().find(at_url);
+    let held = held.or_else(|| members.iter().find(|member| member.name == name));
+    let witness = members.iter().find(|member| store.is_witness(member.id));
+    if let Some(witness) = witness {
+        let resumes = is_witness && witness.name.is_empty() && at_url(&witness);
+        if resumes {
+            return Ok(Admission::Resumed);
+        }
+        if is_witness || held.is_some_and(|held| held.id == witness.id) {
+            return Err(refused(format!(
+                "there is a witness {:?} already, at {}; to replace it, first run `xebec member remove {:x}`",
+                witness.name,
+                witness.peer_urls.join(", "),
+                witness.id
+            )));
+        }
+    }
+    match held {
+        None => Ok(Admission::New),
+        Some(_) if is_witness => Err(refused("a master has this name or address: choose another")),
+        Some(member) if member.name.is_empty() => Ok(Admission::Resumed),
+        Some(member) if runs(member).await => Err(refused(format!(
+            "a master {:?} runs at {}: give this one another name and address, or remove that one first with \
+             `xebec member remove {:x}`",
+            member.name,
+            member.peer_urls.join(", "),
+            member.id
+        ))),
+        Some(member) if store.has_vote(member.id) => Err(refused(format!(
+            "there is a master {:?} already, at {}; if its data is lost, remove it first with `xebec member remove \
+             {:x}`",
+            member.name,
+            member.peer_urls.join(", "),
+            member.id
+        ))),
+        Some(member) => Ok(Admission::Replacing(member.id)),
+    }
+}

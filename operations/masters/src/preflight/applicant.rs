@@ -1,0 +1,209 @@
+//! Asks whether the cluster would admit a machine, and answers that question on a master.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use api_machinery::Status;
+use http::header::CONTENT_TYPE;
+use k8s_openapi::api::core::v1::Node;
+use node::{NameTaken, NodeKey};
+use raft_store::Store;
+use serde::{Deserialize, Serialize};
+
+use crate::join::{DryRun, JoinRequest};
+use crate::join_token::Role;
+use crate::member::peer_url;
+use crate::{Options, PATH, admission, node_name, witness};
+
+/// The HTTP status with which a master refuses a join.
+const CONFLICT: u16 = 409;
+
+/// A machine that has not joined yet, as it would present itself.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum Applicant {
+    Agent {
+        name: String,
+        node_key: String,
+    },
+    Master {
+        request: JoinRequest,
+        node_key: Option<String>,
+    },
+    Witness(witness::JoinRequest),
+}
+
+/// What the cluster would do with an [`Applicant`].
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Verdict {
+    Admitted,
+    Refused(String),
+    /// A Node without a key has the name. It may be that of a kubelet that has just stopped on the same machine, and its name is free once
+    /// it is no longer Ready.
+    NameInUse(String),
+    /// The cluster is unavailable, or its master is older than 0.5.
+    Unknown,
+}
+
+impl Applicant {
+    /// Returns `None` if this user cannot read the node's key, without which nobody can tell whether a Node is this machine's.
+    pub fn agent(data_dir: &Path, name: String) -> Option<Self> {
+        let node_key = expected_node_key(data_dir)?;
+        Some(Self::Agent { name, node_key })
+    }
+
+    /// Returns `None` if a start would not join, or if this user cannot read the node's key.
+    pub fn master(options: &Options, name: &str, peer: SocketAddr) -> Option<Self> {
+        let node_key = if options.disable_agent {
+            None
+        } else {
+            Some(expected_node_key(&options.data_dir)?)
+        };
+        let request = JoinRequest::new(options, name, peer_url(peer.ip(), peer.port()));
+        super::lacks_store(options).then_some(Self::Master { request, node_key })
+    }
+
+    pub fn witness(name: String, address: SocketAddr) -> Self {
+        Self::Witness(witness::JoinRequest {
+            name,
+            address,
+            request: String::new(),
+        })
+    }
+
+    /// The role that a token must allow for this question.
+    pub(crate) fn role(&self) -> Role {
+        match self {
+            Self::Agent { .. } => Role::Agent,
+            Self::Master { .. } => Role::Server,
+            Self::Witness(_) => Role::Witness,
+        }
+    }
+
+    /// Asks the cluster through a `client` that has a join token.
+    pub async fn ask(&self, client: &kube::Client) -> Verdict {
+        match self {
+            Self::Agent { name, node_key } => {
+                let node = kube::Api::<Node>::all(client.clone()).get_opt(name).await;
+                node.map_or(Verdict::Unknown, |node| {
+                    node_verdict(node.as_ref(), name, node_key)
+                })
+            }
+            Self::Master { request, node_key } => {
+                dry_run(client, PATH, request, node_key.as_deref()).await
+            }
+            Self::Witness(request) => {
+                dry_run(client, &format!("{PATH}/witness"), request, None).await
+            }
+        }
+    }
+
+    /// Decides on a master, for a machine that has proven a pre-shared token. `server` is the path of `DATA_DIR/server`.
+    pub(crate) async fn review(&self, store: &Store, server: &Path) -> Verdict {
+        let outcome = match self {
+            Self::Agent { name, node_key } => {
+                let node = node_name::find(store, name).await;
+                return node.map_or(Verdict::Unknown, |node| {
+                    node_verdict(node.as_ref(), name, node_key)
+                });
+            }
+            Self::Master { request, node_key } => {
+                admission::dry_run_master(store, server, request, node_key.as_deref()).await
+            }
+            Self::Witness(request) => admission::dry_run_witness(store, request).await,
+        };
+        match outcome {
+            Ok(()) => Verdict::Admitted,
+            Err(Status {
+                code: CONFLICT,
+                message,
+                ..
+            }) => Verdict::Refused(message),
+            Err(_) => Verdict::Unknown,
+        }
+    }
+}
+
+fn expected_node_key(data_dir: &Path) -> Option<String> {
+    NodeKey::expected_public(&data_dir.join("agent")).ok()
+}
+
+/// Decides for an agent with the public `key`, whose `name` is that of `node`.
+fn node_verdict(node: Option<&Node>, name: &str, key: &str) -> Verdict {
+    let why = || NameTaken(name.to_owned()).to_string();
+    match node.filter(|node| node_name::is_taken(node, key)) {
+        None => Verdict::Admitted,
+        Some(node) if NodeKey::of(node).is_some() => Verdict::Refused(why()),
+        Some(_) => Verdict::NameInUse(why()),
+    }
+}
+
+/// Sends a join request as a dry run.
+async fn dry_run(
+    client: &kube::Client,
+    path: &str,
+    join: &impl Serialize,
+    node_key: Option<&str>,
+) -> Verdict {
+    let body = serde_json::to_vec(&DryRun { dry_run: join }).expect("the request is JSON");
+    let mut request = http::Request::post(path).header(CONTENT_TYPE, "application/json");
+    if let Some(key) = node_key {
+        request = request.header(node_name::HEADER, key);
+    }
+    let request = request
+        .body(body)
+        .expect("the path and the headers are valid");
+    match client.request::<serde_json::Value>(request).await {
+        Ok(_) => Verdict::Admitted,
+        Err(kube::Error::Api(status)) if status.code == CONFLICT => {
+            Verdict::Refused(status.message.clone())
+        }
+        Err(_) => Verdict::Unknown,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::de::DeserializeOwned;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_dry_run_is_never_read_as_a_join_request() {
+        fn check<T: Serialize + DeserializeOwned>(dry_run: T) {
+            let real = serde_json::to_vec(&dry_run).unwrap();
+            let nested = serde_json::to_vec(&DryRun { dry_run }).unwrap();
+            assert!(serde_json::from_slice::<T>(&nested).is_err());
+            assert!(serde_json::from_slice::<DryRun<T>>(&real).is_err());
+        }
+        check(JoinRequest::new(
+            &Options::default(),
+            "a",
+            "https://192.0.2.1:2380".into(),
+        ));
+        check(witness::JoinRequest {
+            name: "a".into(),
+            address: "192.0.2.1:2380".parse().unwrap(),
+            request: String::new(),
+        });
+    }
+
+    #[test]
+    fn only_the_key_of_another_machine_refuses_an_agent() {
+        let why = || NameTaken("a".to_owned()).to_string();
+        for (owner, ready, expected) in [
+            (Some("own"), "True", Verdict::Admitted),
+            (Some("other"), "Unknown", Verdict::Refused(why())),
+            (None, "True", Verdict::NameInUse(why())),
+            (None, "Unknown", Verdict::Admitted),
+        ] {
+            let annotations = owner.map(|key| json!({"xebec.io/node-key": key}));
+            let node = json!({"metadata": {"annotations": annotations},
+                "status": {"conditions": [{"type": "Ready", "status": ready}]}});
+            let node: Node = serde_json::from_value(node).unwrap();
+            assert_eq!(node_verdict(Some(&node), "a", "own"), expected);
+        }
+    }
+}
