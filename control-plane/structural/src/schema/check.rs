@@ -22,7 +22,7 @@ use super::path::Path;
 struct Old<'v> {
     value: &'v Value,
     node: &'v Node,
-    /// Whether unchanged values pass without being validated. That changes no verdict, but the counts by which failures are explained.
+    /// Whether unchanged values pass without being validated. That changes no verdict.
     skips_unchanged: bool,
 }
 
@@ -441,8 +441,10 @@ impl<'a> Checker<'a, '_, '_> {
         }
     }
 
+    /// Validates the value against one alternative. As upstream, nothing ratchets within an alternative, because an unchanged field would
+    /// then satisfy alternatives that it does not match.
     fn try_branch(&self, branch: &Node) -> Outcome {
-        check_node(branch, self.value, self.old, self.path, None)
+        check_node(branch, self.value, None, self.path, None)
     }
 
     /// Reports the failures of the alternative that matches best.
@@ -455,13 +457,7 @@ impl<'a> Checker<'a, '_, '_> {
         }
         self.merge(outcomes[best]);
         if let Some(failures) = self.failures.as_deref_mut() {
-            check_node(
-                &branches[best],
-                self.value,
-                self.old,
-                self.path,
-                Some(failures),
-            );
+            check_node(&branches[best], self.value, None, self.path, Some(failures));
         }
     }
 
@@ -510,7 +506,7 @@ impl<'a> Checker<'a, '_, '_> {
         let mut valid = 0;
         for branch in branches {
             let failures = self.failures.as_deref_mut();
-            let part = check_node(branch, self.value, self.old, self.path, failures);
+            let part = check_node(branch, self.value, None, self.path, failures);
             valid += usize::from(part.valid);
             self.merge(part);
         }

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::*;
 use crate::Schema;
 
-/// Generates the schemas of a pair of numbers. Under `oneOf` and `not`, a value that ratchets can make its parent invalid.
+/// Generates the schemas of a pair of numbers.
 fn pair_schema() -> impl Strategy<Value = Value> {
     let small = |name: &str| json!({"properties": {name: {"maximum": 0}}});
     prop::sample::select(vec![
@@ -61,5 +61,33 @@ proptest! {
         check_whole(schema.node(), &new, Some(&old), "", &mut whole);
         let texts = |errors: &FieldErrors| Vec::from_iter(errors.iter().map(ToString::to_string));
         prop_assert_eq!(texts(&quick), texts(&whole));
+    }
+}
+
+/// kube-apiserver 1.36 gives these verdicts.
+#[test]
+fn a_changed_object_must_satisfy_its_alternatives_with_its_unchanged_fields_too() {
+    let small = |name: &str| json!({"properties": {name: {"maximum": 1}}});
+    let both = json!([small("a"), small("b")]);
+    let pairs = [(0, 0), (0, 1), (0, 2), (2, 0), (2, 1), (2, 2)];
+    for (keyword, branches, valid) in [
+        ("anyOf", &both, [true, true, true, true, true, false]),
+        ("oneOf", &both, [false, false, true, true, true, false]),
+        ("allOf", &both, [true, true, false, false, false, false]),
+        ("not", &small("a"), [false, false, false, true, true, true]),
+    ] {
+        let number = json!({"type": "integer"});
+        let mut schema = json!({"type": "object", "properties": {"a": number, "b": number}});
+        schema[keyword] = branches.clone();
+        let schema = Schema::of_document(&schema);
+        let objects = pairs.map(|(a, b)| json!({"a": a, "b": b}));
+        for old in &objects {
+            for (new, is_valid) in objects.iter().zip(valid) {
+                let mut errors = FieldErrors::new();
+                check(schema.node(), new, Some(old), "", &mut errors);
+                let expect = is_valid || new == old;
+                assert_eq!(errors.is_empty(), expect, "{keyword}: {old} to {new}");
+            }
+        }
     }
 }
