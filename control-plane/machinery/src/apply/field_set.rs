@@ -11,6 +11,7 @@ use serde_json::{Map, Value};
 use super::path::PathElement;
 use super::shape::TypeRef;
 use crate::lookup::member;
+use crate::status::escape_html;
 
 /// A set of fields. A field may be a member, have members below it, or both.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -264,11 +265,14 @@ impl FieldSet {
     }
 }
 
-/// Returns the `fieldsV1` subtree below a path element.
+/// Returns the `fieldsV1` subtree below a path element. In entries that upstream wrote, the keys of list items have Go's escapes.
 pub(super) fn below<'f>(fields: &'f Value, element: &PathElement) -> Option<&'f Value> {
     match element {
         PathElement::Field(name) => below_field(fields, name),
-        _ => member(fields.as_object()?, &element.encode()),
+        _ => {
+            let (fields, key) = (fields.as_object()?, element.encode());
+            member(fields, &key).or_else(|| member(fields, &escape_html(key)))
+        }
     }
 }
 
@@ -336,6 +340,15 @@ mod tests {
             let left: Paths = a.iter().filter(|path| !above(path)).cloned().collect();
             prop_assert_eq!(members(&x.clone().recursive_difference(&y)), left);
             prop_assert_eq!(FieldSet::from_json(&x.to_json()), Ok(x));
+        }
+    }
+
+    #[test]
+    fn a_list_item_is_found_with_and_without_the_escapes_of_go() {
+        let keys = [r#"k:{"name":"a&b"}"#, r#"k:{"name":"a\u0026b"}"#];
+        let element = PathElement::decode(keys[0]).expect("valid").expect("a key");
+        for key in keys {
+            assert!(below(&json!({key: {}}), &element).is_some(), "{key}");
         }
     }
 
