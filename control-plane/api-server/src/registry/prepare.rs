@@ -190,14 +190,15 @@ fn count_change(resource: &Resource, object: &mut Value, old: &Value) {
     if !resource.kind.generation {
         return;
     }
+    let has_status = resource.kind.has_status();
     let counts = match resource.strategy_options.generation {
         GenerationPolicy::Nothing => false,
         GenerationPolicy::DesiredAndLabels => {
             let labels = |object: &Value| object.map(&["metadata", "labels"]).cloned();
-            labels(object) != labels(old) || differs(resource, object, old)
+            labels(object) != labels(old) || differs(has_status, object, old)
         }
         GenerationPolicy::Desired | GenerationPolicy::FromFirstChange => {
-            differs(resource, object, old)
+            differs(has_status, object, old)
         }
     };
     if counts {
@@ -225,13 +226,13 @@ fn keep_system_fields(object: &mut Value, old: &Value) {
 }
 
 /// Returns whether the objects differ in anything except metadata, and except status if that is a subresource.
-fn differs(resource: &Resource, object: &Value, old: &Value) -> bool {
+fn differs(has_status: bool, object: &Value, old: &Value) -> bool {
     let (Some(new), Some(old)) = (object.as_object(), old.as_object()) else {
         return true;
     };
     let own = |key: &&String| match key.as_str() {
         "metadata" | "kind" | "apiVersion" => false,
-        "status" => !resource.kind.has_status(),
+        "status" => !has_status,
         _ => true,
     };
     let is_changed = |key: &String| !api_machinery::same_option(new.get(key), old.get(key));
@@ -343,4 +344,31 @@ pub(crate) fn missing_resource_version(resource: &Resource, name: &str) -> Statu
         "must be specified for an update",
     );
     Status::invalid(&resource.kind.group, &resource.kind.plural, name, &[error])
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn object() -> impl Strategy<Value = Value> {
+        let members = prop::collection::vec(
+            ("kind|metadata|spec|status", prop::option::of(0..2u8)),
+            0..4,
+        );
+        members.prop_map(Value::from_iter)
+    }
+
+    proptest! {
+        #[test]
+        fn objects_differ_if_their_copies_without_metadata_are_unequal(has_status in any::<bool>(), new in object(), old in object()) {
+            let desired = |object: &Value| {
+                let mut members = object.as_object().expect("an object").clone();
+                members.retain(|name, _| name == "spec" || name == "status" && !has_status);
+                members
+            };
+            prop_assert_eq!(differs(has_status, &new, &old), desired(&new) != desired(&old));
+        }
+    }
 }

@@ -1,39 +1,46 @@
 //! Tests that a controller's update of a status without the object's `spec` acts like an update with the whole object.
 
-use api_client::{Client, User};
-use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus};
+use api_client::{Client, Kind, User};
+use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet};
+use k8s_openapi::api::core::v1::ReplicationController;
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use serde_json::{Value, json};
 
 use super::policies::{constraints, enforce};
 use crate::cluster::Cluster;
 
-const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
-
-/// Creates a Deployment and writes its status. Returns the stored object without what differs between two such objects.
-async fn with_status(cluster: &Cluster, name: &str, sends_spec: bool) -> Value {
-    let labels = json!({"a": "b"});
-    let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
-    let spec = json!({"replicas": 5, "selector": {"matchLabels": labels}, "template": template});
-    let metadata = json!({"name": name, "annotations": labels});
-    cluster
-        .post(DEPLOYMENTS, &json!({"metadata": metadata, "spec": spec}))
+/// Creates an object and writes its status. Returns the stored object without what differs between two such objects.
+async fn with_status<K: Kind>(
+    cluster: &Cluster,
+    name: &str,
+    spec: &Value,
+    status: &Value,
+) -> Value {
+    let root = if K::GROUP.is_empty() { "api" } else { "apis" };
+    let path = format!(
+        "/{root}/{}/namespaces/default/{}",
+        K::API_VERSION,
+        K::URL_PATH_SEGMENT
+    );
+    let metadata = json!({"name": name, "annotations": {"a": "b"}});
+    let mut created = cluster
+        .post(&path, &json!({"metadata": metadata, "spec": spec}))
         .await;
+    created["status"] = status.clone();
+    let changed: K = serde_json::from_value(created).expect("an object of the kind");
+    let status = serde_json::to_value(&changed).expect("JSON")["status"].take();
     let client = Client::new(cluster.server.backend(), User::api_server());
-    let mut read: Deployment = client.get(Some("default"), name).await.expect("read");
-    let status = DeploymentStatus {
-        replicas: Some(2),
-        ..DeploymentStatus::default()
-    };
-    if sends_spec {
-        read.status = Some(status.clone());
-        client.replace(&read, "status").await.expect("written");
+    if name == "whole" {
+        client.replace(&changed, "status").await.expect("written");
     } else {
-        let written = client.replace_status(&read, &status).await;
-        written.expect("written");
+        client
+            .replace_status(&changed, &status)
+            .await
+            .expect("written");
     }
-    let stale = client.replace_status(&read, &status).await;
+    let stale = client.replace_status(&changed, &status).await;
     assert!(stale.expect_err("it has changed").is_conflict());
-    let mut stored = cluster.get(&format!("{DEPLOYMENTS}/{name}")).await;
+    let mut stored = cluster.get(&format!("{path}/{name}")).await;
     for field in ["name", "uid", "resourceVersion", "creationTimestamp"] {
         stored["metadata"][field].take();
     }
@@ -46,16 +53,40 @@ async fn with_status(cluster: &Cluster, name: &str, sends_spec: bool) -> Value {
     stored
 }
 
+/// Sets the `count` in the status of three objects: with the spec, without it, and without it under a policy that reads it.
+async fn compare<K: Kind>(cluster: &Cluster, spec: Value, count: &str) {
+    let status = json!({count: 2});
+    let whole = with_status::<K>(cluster, "whole", &spec, &status).await;
+    assert_eq!(whole["status"][count], 2);
+    assert_eq!(
+        with_status::<K>(cluster, "part", &spec, &status).await,
+        whole
+    );
+    let plural = K::URL_PATH_SEGMENT;
+    let policy = json!({
+        "matchConstraints": constraints(K::GROUP, &format!("{plural}/status")),
+        "validations": [{"expression": "has(object.spec.selector) && object.spec == oldObject.spec"}],
+    });
+    enforce(cluster, "validating", plural, policy, json!({})).await;
+    assert_eq!(
+        with_status::<K>(cluster, "admitted", &spec, &status).await,
+        whole
+    );
+}
+
 #[tokio::test]
 async fn a_status_without_spec_is_stored_and_admitted_like_the_whole_object() {
     let cluster = Cluster::start().await;
-    let whole = with_status(&cluster, "whole", true).await;
-    assert_eq!(whole["status"]["replicas"], 2);
-    assert_eq!(with_status(&cluster, "part", false).await, whole);
-    let spec = json!({
-        "matchConstraints": constraints("apps", "deployments/status"),
-        "validations": [{"expression": "object.spec.replicas == 5 && object.spec.template.spec.containers[0].image == 'i'"}],
-    });
-    enforce(&cluster, "validating", "spec", spec, json!({})).await;
-    assert_eq!(with_status(&cluster, "admitted", false).await, whole);
+    let labels = json!({"a": "b"});
+    let selector = json!({"matchLabels": labels});
+    let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    let spec = json!({"replicas": 5, "selector": selector, "template": template});
+    compare::<Deployment>(&cluster, spec.clone(), "replicas").await;
+    compare::<ReplicaSet>(&cluster, spec, "replicas").await;
+    let spec = json!({"replicas": 5, "template": template});
+    compare::<ReplicationController>(&cluster, spec, "replicas").await;
+    let spec = json!({"selector": selector, "template": template});
+    compare::<DaemonSet>(&cluster, spec, "numberReady").await;
+    let spec = json!({"selector": selector, "minAvailable": 1});
+    compare::<PodDisruptionBudget>(&cluster, spec, "expectedPods").await;
 }

@@ -44,7 +44,22 @@ fn shared(recent: &mut VecDeque<(Bytes, Shared)>, json: &Bytes) -> Shared {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+    use serde_json::json;
+
     use super::*;
+
+    proptest! {
+        #[test]
+        fn a_shared_encoding_equals_a_new_one(writes in prop::collection::vec(("ConfigMap|Secret", 1..4u8, 0..20u8), 1..100)) {
+            for (kind, version, name) in writes {
+                let metadata = json!({"resourceVersion": version.to_string(), "name": format!("n{name}")});
+                let json = Bytes::from(json!({"kind": kind, "apiVersion": "v1", "metadata": metadata}).to_string());
+                let (shared, new) = (recent_protobuf(&json), ProtobufObject::encode(&json).expect("JSON"));
+                prop_assert_eq!(shared.bytes(), new.bytes());
+            }
+        }
+    }
 
     #[test]
     fn only_equal_json_shares_an_encoding_and_only_the_latest_are_kept() {

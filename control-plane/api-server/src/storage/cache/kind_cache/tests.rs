@@ -5,6 +5,7 @@ use std::task::{Context, Waker};
 
 use api_machinery::KindTable;
 use bytes::Bytes;
+use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
@@ -216,4 +217,48 @@ fn a_watcher_of_metadata_is_woken_only_for_its_members() {
         woken(Scope::of_metadata(&["uid", "finalizers"]), &states),
         "ADDED - MODIFIED - MODIFIED MODIFIED MODIFIED DELETED"
     );
+}
+
+/// Generates the states of a Secret, small and large, with `null` for its deletion.
+fn secret_states() -> impl Strategy<Value = Vec<Value>> {
+    let padding = prop::sample::select(vec![0, 1, 2, 3, 40_000]);
+    let secret = ("[ab]", "[tu]", "[12]", padding).prop_map(|(app, secret_type, uid, bytes)| {
+        let annotations = json!({"a": "x".repeat(bytes)});
+        let metadata = json!({"annotations": annotations, "labels": {"app": app}, "uid": uid});
+        json!({"metadata": metadata, "type": secret_type})
+    });
+    let state = prop::option::weighted(0.8, secret).prop_map(Option::unwrap_or_default);
+    prop::collection::vec(state, 1..8)
+}
+
+/// Returns the events of a watcher that gets every change, and itself decides which states it shows and which updates it reports.
+fn filtered_afterwards(
+    states: &[Value],
+    shows: impl Fn(&Value) -> bool,
+    reports: impl Fn(&Value, &Value) -> bool,
+) -> String {
+    let before = std::iter::once(&Value::Null).chain(states);
+    let event = |(before, now): (&Value, &Value)| match (shows(before), shows(now)) {
+        (false, true) => "ADDED",
+        (true, false) => "DELETED",
+        (true, true) if reports(before, now) => "MODIFIED",
+        _ => "-",
+    };
+    Vec::from_iter(before.zip(states).map(event)).join(" ")
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn filtering_before_a_watcher_is_woken_loses_no_event(states in secret_states()) {
+        let kinds = KindTable::builtin();
+        let kind = kinds.kind("", "Secret").expect("a known kind");
+        let selection = Selection::new(kind, "app=a", "type=t").expect("valid selectors");
+        let scope = Scope::new("n", Keys::in_namespace("n"), selection, ReadRevision::Any);
+        let is_selected = |state: &Value| state["metadata"]["labels"]["app"] == "a" && state["type"] == "t";
+        prop_assert_eq!(woken(scope, &states).replace("nothing", "-"), filtered_afterwards(&states, is_selected, |_, _| true));
+        let is_replaced = |before: &Value, now: &Value| before["metadata"]["uid"] != now["metadata"]["uid"];
+        prop_assert_eq!(woken(Scope::of_metadata(&["uid"]), &states), filtered_afterwards(&states, Value::is_object, is_replaced));
+    }
 }
