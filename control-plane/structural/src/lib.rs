@@ -34,7 +34,7 @@ pub use crd::{Conversion, Crd, Names, condition};
 pub use openapi::{openapi_v2, write_openapi_v3};
 pub use review::ConversionReview;
 pub use scale::Scale;
-pub use schema::{Cursor, Merge, Schema};
+pub use schema::{Cursor, Merge, Need, Schema};
 pub use status::{CLEANUP_FINALIZER, begin_termination, next_status};
 pub use validation::{
     crd_warnings, default_crd, prepare_crd_create, prepare_crd_update, validate_crd,

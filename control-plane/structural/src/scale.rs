@@ -86,6 +86,14 @@ fn text_at<'v>(object: &'v Value, path: &str) -> Result<Option<&'v str>, String>
 }
 
 impl Scale {
+    /// Returns whether the value at `path` is one of the subresource's values, contains one, or is within one.
+    pub(crate) fn reads(&self, path: &[&str]) -> bool {
+        [&self.spec_replicas_path, &self.status_replicas_path]
+            .into_iter()
+            .chain(&self.label_selector_path)
+            .any(|own| steps(own).iter().zip(path).all(|(a, b)| a == b))
+    }
+
     /// Returns the `autoscaling/v1` Scale of an object.
     ///
     /// # Errors

@@ -16,6 +16,7 @@ mod failures;
 mod format;
 mod lazy;
 mod lists;
+mod need;
 mod path;
 mod pattern;
 
@@ -34,6 +35,7 @@ pub(crate) use defaults::UNKNOWN_FIELDS;
 pub(crate) use expression::{Rule, with_environment};
 pub(crate) use format::Format;
 pub(crate) use lazy::Schemas;
+pub use need::Need;
 pub(crate) use path::EMPTY_PATH;
 
 /// The schema of one version. Clones share it.
@@ -170,6 +172,10 @@ impl Schema {
         errors: &mut FieldErrors,
     ) {
         defaults::check_defaults(schema, self.node(), path, require_pruned, true, errors);
+    }
+
+    pub(crate) fn need(&self, path: &[&str]) -> Need {
+        need::need(self.node(), path)
     }
 
     pub(crate) fn has_rules(&self) -> bool {

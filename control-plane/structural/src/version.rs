@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::metrics::EVALUATION;
 use crate::schema::EMPTY_PATH;
-use crate::{Columns, Scale, Schema};
+use crate::{Columns, Need, Scale, Schema};
 
 /// One version of a custom resource.
 #[derive(Debug)]
@@ -87,6 +87,15 @@ impl Version {
         }
         self.check_still_unique(object, old, errors);
         self.check_rules(object, Some(old), errors)
+    }
+
+    /// Returns what an update needs of the value at `path`, if the value is unchanged and was stored under this schema.
+    pub fn need(&self, path: &[&str]) -> Need {
+        let is_scaled = self.scale.as_ref().is_some_and(|scale| scale.reads(path));
+        match self.schema.need(path) {
+            Need::Nothing if is_scaled => Need::Parts,
+            need => need,
+        }
     }
 
     /// Messages for the user's `Warning` headers about a new or changed object.

@@ -1,4 +1,6 @@
-//! The parts of an object that a write does not read stay JSON text, and the parsed object has `null` in their place (ADR 0090).
+//! The parts of an object that a write does not read stay JSON text, and the parsed object has placeholders for them (ADR 0090).
+
+mod untouched;
 
 use std::borrow::Cow;
 
@@ -9,6 +11,8 @@ use serde_json::Value;
 use crate::endpoints::Context;
 use crate::handlers::field_manager::{MANAGED_FIELDS, as_author};
 use crate::registry::Resource;
+use crate::registry::types::Types;
+use untouched::{Splice, Untouched};
 
 /// Returns whether parts of the resource's objects may stay text. A custom resource that is converted needs its whole metadata.
 fn allows_text(resource: &Resource) -> bool {
@@ -50,17 +54,37 @@ fn unread(cx: &Context, resource: &Resource) -> &'static [&'static str] {
 pub(crate) struct Unparsed<'a> {
     managed_fields: Option<Cow<'a, [u8]>>,
     spec: Vec<(&'static str, Vec<u8>)>,
+    untouched: Untouched<'a>,
 }
 
 impl<'a> Unparsed<'a> {
     /// Splits a stored object into its parsed value and its unparsed parts. Returns `None` if it must be parsed whole.
-    pub fn split(cx: &Context, resource: &Resource, stored: &'a [u8]) -> Option<(Value, Self)> {
+    ///
+    /// With a merge `patch`, what it does not touch of a custom resource stays text too. The caller must then change nothing else but
+    /// metadata, and the object must have been stored under the current schema.
+    pub fn split(
+        cx: &Context,
+        resource: &Resource,
+        stored: &'a [u8],
+        patch: Option<&Value>,
+    ) -> Option<(Value, Self)> {
         if !allows_text(resource) {
             return None;
         }
-        let (list, mut rest) =
-            scan::take_managed_fields(stored).filter(|(list, _)| list.starts_with(b"["))?;
-        if resource.kind.is_custom() && !has_one_version(resource, list) {
+        let (list, mut rest, untouched) = match (&resource.types, patch) {
+            (Types::Custom(version), Some(patch)) => {
+                let list = scan::find(stored, &MANAGED_FIELDS)?;
+                let (untouched, rest) = Untouched::cut(stored, patch, &|path| version.need(path));
+                let (_, rest) = scan::take_managed_fields(&rest)?;
+                (list, rest, untouched)
+            }
+            _ => {
+                let (list, rest) = scan::take_managed_fields(stored)?;
+                (list, rest, Untouched::default())
+            }
+        };
+        if !list.starts_with(b"[") || resource.kind.is_custom() && !has_one_version(resource, list)
+        {
             return None;
         }
         let (names, mut spec) = (unread(cx, resource), Vec::new());
@@ -79,6 +103,7 @@ impl<'a> Unparsed<'a> {
             Self {
                 managed_fields,
                 spec,
+                untouched,
             },
         ))
     }
@@ -98,7 +123,7 @@ impl<'a> Unparsed<'a> {
         object.set(&MANAGED_FIELDS, Value::Null);
         Some(Self {
             managed_fields: Some(list.into()),
-            spec: Vec::new(),
+            ..Self::default()
         })
     }
 
@@ -159,6 +184,12 @@ impl<'a> Unparsed<'a> {
         let whole = scan::replace_managed_fields(&rest, list);
         let (_, whole) =
             whole.ok_or_else(|| Status::internal_error("the object has no metadata"))?;
+        if self.untouched.is_empty() {
+            return Ok(whole.into());
+        }
+        let whole = self.untouched.restore(&whole).ok_or_else(|| {
+            Status::internal_error("the write has changed a field that its patch does not name")
+        })?;
         Ok(whole.into())
     }
 }
@@ -168,14 +199,11 @@ fn replace_in_spec<'r>(
     json: &[u8],
     mut replace: impl FnMut(&[u8], &[u8]) -> Option<&'r [u8]>,
 ) -> Vec<u8> {
-    let (mut pieces, mut at) = (Vec::with_capacity(9), 0);
+    let mut splice = Splice::new(json);
     for (name, value) in scan::members(scan::from(json, &["spec"]).unwrap_or_default()) {
         if let Some(other) = replace(name, value) {
-            let start = value.as_ptr().addr() - json.as_ptr().addr();
-            pieces.extend([&json[at..start], other]);
-            at = start + value.len();
+            splice.replace(value, other);
         }
     }
-    pieces.push(&json[at..]);
-    pieces.concat()
+    splice.finish()
 }

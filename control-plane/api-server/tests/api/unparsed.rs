@@ -1,4 +1,4 @@
-//! Tests that random writes of a custom resource have the same results whether its `managedFields` stay text or are parsed.
+//! Tests that random writes of a custom resource have the same results whether parts of it stay text or all of it is parsed.
 
 use std::time::{Duration, Instant};
 
@@ -44,6 +44,15 @@ fn writes() -> impl Strategy<Value = Vec<Write>> {
         json!({"spec": {"free": {"a": 2, "c": null}}}),
         json!({"status": {"phase": "b", "replicas": 1}}),
         json!({"status": null}),
+        json!({"status": {"history": [{"id": 1}, {"id": 2, "unknown": 1}]}}),
+        json!({"status": {"history": [{}]}}),
+        json!({"spec": {"free": {"a": {"d": [2.0]}}}}),
+        json!({"spec": {"ruled": {"most": 1}}}),
+        json!({"spec": {"ruled": {"most": 2, "list": [1, 2]}}}),
+        json!({"spec": {"source": {"helm": {"values": ["b"]}}}}),
+        json!({"spec": {"source": {"helm": null}}}),
+        json!({"spec": {"source": {"paths": null}}}),
+        json!({"spec": {"source": null}}),
     ]);
     prop::collection::vec((select(vec!["a", "b"]), how, change), 8)
 }
@@ -56,6 +65,16 @@ async fn define(cluster: &Cluster) {
     fields["ports"] = json!({
         "type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"],
         "items": {"type": "object", "required": ["name"], "properties": {"name": {"type": "string"}, "number": {"type": "integer"}}},
+    });
+    let list = |of: &str| json!({"type": "array", "items": {"type": of}});
+    fields["ruled"] = json!({
+        "type": "object", "properties": {"most": {"type": "integer"}, "list": list("integer")},
+        "x-kubernetes-validations": [{"rule": "!has(self.list) || !has(self.most) || size(self.list) <= self.most"}],
+    });
+    let helm = json!({"type": "object", "default": {}, "properties": {"values": list("string"), "version": {"type": "integer", "default": 3}}});
+    fields["source"] = json!({"type": "object", "required": ["paths"], "properties": {"paths": list("string"), "helm": helm}});
+    schema["properties"]["status"]["properties"]["history"] = json!({
+        "type": "array", "items": {"type": "object", "required": ["id"], "properties": {"id": {"type": "integer"}}},
     });
     cluster.post(CRDS, &crd).await;
     let started = Instant::now();
@@ -81,7 +100,8 @@ fn repeatable(mut object: Value) -> String {
 
 /// Creates an object, changes it and deletes it. Returns the responses.
 async fn life(cluster: &Cluster, writes: &[Write]) -> Vec<String> {
-    let new = gadget("g", json!({"color": "blue"}));
+    let spec = json!({"color": "blue", "source": {"paths": ["a"]}, "ruled": {"list": [1, 2]}, "free": {"e": [{}]}});
+    let new = gadget("g", spec);
     let mut last = cluster.post(GADGETS, &new).await;
     let mut responses = vec![repeatable(last.clone())];
     let object = format!("{GADGETS}/g");

@@ -166,7 +166,8 @@ async fn attempt(
     let split = if core.reads_whole_object(&attributes) {
         None
     } else {
-        Unparsed::split(cx, resource, &json)
+        // A deletion changes only metadata, and applies no schema.
+        Unparsed::split(cx, resource, &json, Some(&Value::Null))
     };
     let (object, unparsed) =
         split.unwrap_or_else(|| (resource.parse(current), Unparsed::default()));

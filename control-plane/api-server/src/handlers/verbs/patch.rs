@@ -107,10 +107,12 @@ pub(crate) async fn patch_object(
         }
         Ok(path.narrowed(object, current))
     };
-    let change = if patch.may_touch_unparsed(path) {
-        Change::Edit(&change)
-    } else {
-        Change::Update(&change)
+    let change = match (&patch, path) {
+        _ if patch.may_touch_unparsed(path) => Change::Edit(&change),
+        (Patch::Merge(patch), UpdatePath::Main | UpdatePath::Status) => {
+            Change::MergePatch(&change, patch)
+        }
+        _ => Change::Update(&change),
     };
     let json = update_object(core, cx, resource, path, change, dry_run).await?;
     decoding::report(cx, validation, &found.lock(), &expected)?;

@@ -75,10 +75,29 @@ type Merge<'a> = &'a (dyn Fn(&Value, &Conversions) -> Result<Value, Status> + Se
 pub(crate) enum Change<'a> {
     /// A change whose result does not depend on the parts that stay [`Unparsed`].
     Update(Make<'a>),
+    /// Like `Update`, for a change that applies this merge patch. What the patch does not name may stay unparsed too.
+    MergePatch(Make<'a>, &'a Value),
     /// A change that may read or partly edit the parts that could otherwise stay unparsed.
     Edit(Make<'a>),
     /// A server-side apply, which updates `managedFields` itself.
     Apply(Merge<'a>),
+}
+
+impl<'a> Change<'a> {
+    /// Returns the function of a change that allows unparsed parts, and the patch to pass to [`Unparsed::split`].
+    fn on_unparsed(
+        self,
+        resource: &Resource,
+        current: &CachedObject,
+    ) -> Option<(Make<'a>, Option<&'a Value>)> {
+        match self {
+            Self::MergePatch(make, patch) if resource.is_cached_as_stored(current) => {
+                Some((make, Some(patch)))
+            }
+            Self::Update(make) | Self::MergePatch(make, _) => Some((make, None)),
+            Self::Edit(_) | Self::Apply(_) => None,
+        }
+    }
 }
 
 pub(super) async fn run(
@@ -210,9 +229,10 @@ impl<'a> Draft<'a> {
         resource: &Resource,
         path: UpdatePath,
         make: Make<'_>,
+        patch: Option<&Value>,
         current: &'a [u8],
     ) -> Option<Self> {
-        let (old, mut unparsed) = Unparsed::split(cx, resource, current)?;
+        let (old, mut unparsed) = Unparsed::split(cx, resource, current, patch)?;
         let old = Arc::new(old);
         let served_old = served(resource, &old);
         let mut object = make(&served_old).ok()?;
@@ -238,13 +258,15 @@ impl<'a> Draft<'a> {
         let served_old = served(resource, &old);
         let make = |conversions: &Conversions| match change {
             Change::Apply(merge) => merge(&served_old, conversions),
-            Change::Update(make) | Change::Edit(make) => make(&served_old).map(|object| {
-                if path.has_owner() {
-                    field_manager::track(cx, resource, conversions, &served_old, object)
-                } else {
-                    object
-                }
-            }),
+            Change::Update(make) | Change::MergePatch(make, _) | Change::Edit(make) => {
+                make(&served_old).map(|object| {
+                    if path.has_owner() {
+                        field_manager::track(cx, resource, conversions, &served_old, object)
+                    } else {
+                        object
+                    }
+                })
+            }
         };
         let object = Conversions::resolve(resource, make).await?;
         Ok(Self {
@@ -270,14 +292,10 @@ async fn attempt_update(
     let attributes =
         admission_chain::attributes(cx, resource, Operation::Update, None, None, dry_run);
     let json = current.json();
-    let draft = match change {
-        Change::Update(make)
-            if !core.reads_whole_object(&attributes) && !cx.origin.keeps_managers() =>
-        {
-            Draft::unparsed(cx, resource, path, make, &json)
-        }
-        _ => None,
-    };
+    let draft = change
+        .on_unparsed(resource, current)
+        .filter(|_| !core.reads_whole_object(&attributes) && !cx.origin.keeps_managers())
+        .and_then(|(make, patch)| Draft::unparsed(cx, resource, path, make, patch, &json));
     let Draft {
         old,
         served_old,

@@ -1,0 +1,172 @@
+//! Cuts the objects and lists that a merge patch does not touch out of an object's JSON, and puts them back into the patched JSON.
+
+use std::collections::BTreeMap;
+
+use api_machinery::scan;
+use serde_json::Value;
+use structural::Need;
+
+/// The JSON in the place of a value that was cut out. Unlike `null`, a string is neither pruned nor replaced by a default.
+const PLACEHOLDER: &[u8] = b"\"\"";
+
+/// The values that were cut out of a JSON object, by the names of its members.
+#[derive(Default)]
+pub(super) struct Untouched<'a>(BTreeMap<&'a [u8], Member<'a>>);
+
+enum Member<'a> {
+    Whole(&'a [u8]),
+    Parts(Untouched<'a>),
+}
+
+impl<'a> Untouched<'a> {
+    /// Cuts out the values that the merge `patch` does not name and that `need` allows. Returns them, and the remaining JSON.
+    pub fn cut(json: &'a [u8], patch: &Value, need: &dyn Fn(&[&str]) -> Need) -> (Self, Vec<u8>) {
+        let mut splice = Splice::new(json);
+        let untouched = Self::cut_members(json, Some(patch), &mut Vec::new(), need, &mut splice);
+        (untouched, splice.finish())
+    }
+
+    fn cut_members(
+        object: &'a [u8],
+        patch: Option<&Value>,
+        path: &mut Vec<&'a str>,
+        need: &dyn Fn(&[&str]) -> Need,
+        splice: &mut Splice<'a>,
+    ) -> Self {
+        let mut members = BTreeMap::new();
+        for (raw_name, value) in scan::members(object) {
+            let is_nested = matches!(value.first(), Some(b'{' | b'['));
+            // A name with escapes would not be found in the patch and in the schema.
+            if !is_nested || raw_name.contains(&b'\\') {
+                continue;
+            }
+            let Ok(name) = std::str::from_utf8(raw_name) else {
+                continue;
+            };
+            path.push(name);
+            let change = patch.and_then(|patch| patch.get(name));
+            match (need(path), change) {
+                (Need::Nothing, None) => {
+                    splice.replace(value, PLACEHOLDER);
+                    members.insert(raw_name, Member::Whole(value));
+                }
+                (Need::Nothing | Need::Parts, None | Some(Value::Object(_))) => {
+                    let parts = Self::cut_members(value, change, path, need, splice);
+                    if !parts.is_empty() {
+                        members.insert(raw_name, Member::Parts(parts));
+                    }
+                }
+                _ => {}
+            }
+            path.pop();
+        }
+        Self(members)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns `json` with the values back in their places, or `None` if one of their placeholders is gone.
+    pub fn restore(&self, json: &[u8]) -> Option<Vec<u8>> {
+        let mut splice = Splice::new(json);
+        self.restore_members(json, &mut splice)?;
+        Some(splice.finish())
+    }
+
+    fn restore_members<'s>(&'s self, object: &'s [u8], splice: &mut Splice<'s>) -> Option<()> {
+        let mut restored = 0;
+        for (name, value) in scan::members(object) {
+            match self.0.get(name) {
+                None => continue,
+                Some(Member::Whole(text)) if value == PLACEHOLDER => splice.replace(value, text),
+                Some(Member::Whole(_)) => return None,
+                Some(Member::Parts(parts)) => parts.restore_members(value, splice)?,
+            }
+            restored += 1;
+        }
+        (restored == self.0.len()).then_some(())
+    }
+}
+
+/// A copy of a JSON text in which some values are replaced.
+pub(super) struct Splice<'a> {
+    json: &'a [u8],
+    pieces: Vec<&'a [u8]>,
+    /// The offset in `json` after the last replaced value.
+    at: usize,
+}
+
+impl<'a> Splice<'a> {
+    pub fn new(json: &'a [u8]) -> Self {
+        let pieces = Vec::with_capacity(16);
+        Self {
+            json,
+            pieces,
+            at: 0,
+        }
+    }
+
+    /// Replaces `value`, which must be a slice of the text that follows all values replaced so far.
+    pub fn replace(&mut self, value: &[u8], other: &'a [u8]) {
+        let start = value.as_ptr().addr() - self.json.as_ptr().addr();
+        self.pieces.extend([&self.json[self.at..start], other]);
+        self.at = start + value.len();
+    }
+
+    pub fn finish(mut self) -> Vec<u8> {
+        self.pieces.push(&self.json[self.at..]);
+        self.pieces.concat()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api_machinery::{apply_merge_patch, parse_stored};
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use serde_json::json;
+
+    use super::*;
+
+    fn object() -> impl Strategy<Value = Value> {
+        let leaves = vec![Value::Null, json!(""), json!(1), json!([{"a": []}])];
+        let value = prop::sample::select(leaves).prop_recursive(3, 24, 4, |inner| {
+            vec(("[abc\"]", inner), 0..4).prop_map(Value::from_iter)
+        });
+        vec(("[abc\"]", value), 0..5).prop_map(Value::from_iter)
+    }
+
+    fn need(path: &[&str]) -> Need {
+        match path {
+            [.., "b"] => Need::Parts,
+            [_, "c"] => Need::Whole,
+            _ => Need::Nothing,
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_patch_of_the_remaining_json_gives_the_bytes_of_a_patch_of_all_of_it(old in object(), patch in object()) {
+            let json = old.to_string();
+            let (untouched, rest) = Untouched::cut(json.as_bytes(), &patch, &need);
+            let patched = apply_merge_patch(&parse_stored(&rest).expect("JSON"), &patch).to_string();
+            let expect = apply_merge_patch(&old, &patch).to_string();
+            prop_assert_eq!(untouched.restore(patched.as_bytes()), Some(expect.into_bytes()));
+        }
+    }
+
+    #[test]
+    fn nothing_is_restored_if_a_placeholder_is_gone() {
+        let json = br#"{"a":{"x":[1],"y":2},"z":[3]}"#;
+        let (untouched, rest) = Untouched::cut(json, &json!({"a": {"y": 3}}), &need);
+        assert_eq!(rest, br#"{"a":{"x":"","y":2},"z":""}"#);
+        for changed in [
+            r#"{"a":{"x":""}}"#,
+            r#"{"a":{"x":1},"z":""}"#,
+            r#"{"a":"","z":""}"#,
+        ] {
+            assert_eq!(untouched.restore(changed.as_bytes()), None, "{changed}");
+        }
+    }
+}

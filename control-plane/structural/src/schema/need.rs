@@ -1,0 +1,94 @@
+//! Tells how much of an unchanged value an update needs to read.
+//!
+//! A stored value is already pruned and defaulted, and validation ratchets. So an unchanged value matters only to the checks that do not
+//! ratchet, and to the constraints on an enclosing object that look into its members.
+
+use super::compiled::{Check, Child, Node};
+
+/// What an update needs of a stored value that it does not change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// The update has the same result if any string stands in for the value, in both the old and the new object.
+    Nothing,
+    /// The update needs parts of the value. If the value is an object, each member has its own need.
+    Parts,
+    Whole,
+}
+
+/// Returns the need of the value at `path`, which leads through objects only.
+pub(super) fn need(root: &Node, path: &[&str]) -> Need {
+    if let ["apiVersion" | "kind" | "metadata", ..] = path {
+        return Need::Whole;
+    }
+    let mut node = root;
+    for name in path {
+        if reads_members(node) {
+            return Need::Whole;
+        }
+        node = match node.child(name) {
+            Child::Property(below) | Child::Entry(below) => below,
+            Child::Unknown if node.flags.preserve => return Need::Nothing,
+            Child::Any | Child::Unknown => return Need::Whole,
+        };
+    }
+    // Rules warn about unchanged values, embedded resources never ratchet, and one old duplicate excuses all new ones.
+    if node.flags.rules || node.flags.embeds || node.flags.unique {
+        Need::Parts
+    } else {
+        Need::Nothing
+    }
+}
+
+/// Returns whether a constraint on an object depends on the values of its members.
+fn reads_members(node: &Node) -> bool {
+    let reads_only_names = |check: &Check| {
+        matches!(
+            check,
+            Check::Required(_) | Check::MinProperties(_) | Check::MaxProperties(_)
+        )
+    };
+    node.rules.is_some() || node.flags.embedded || !node.checks.iter().all(reads_only_names)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::Schema;
+
+    #[test]
+    fn an_update_needs_only_the_values_that_a_check_reads_although_they_are_unchanged() {
+        let list = json!({"type": "array", "items": {"type": "string"}});
+        let set =
+            json!({"type": "array", "items": {"type": "string"}, "x-kubernetes-list-type": "set"});
+        let schema = Schema::of_document(&json!({"type": "object", "properties": {
+            "metadata": {"type": "object"},
+            "plain": {"type": "object", "required": ["list"], "properties": {"list": list}},
+            "sets": {"type": "object", "properties": {"list": list, "set": set}},
+            "ruled": {"type": "object", "x-kubernetes-validations": [{"rule": "true"}], "properties": {"list": list}},
+            "either": {"type": "object", "anyOf": [{"required": ["list"]}], "properties": {"list": list}},
+            "free": {"type": "object", "x-kubernetes-preserve-unknown-fields": true},
+            "embedded": {"type": "object", "x-kubernetes-embedded-resource": true, "properties": {"list": list}},
+        }}));
+        for (path, expect) in [
+            ("metadata", Need::Whole),
+            ("unknown", Need::Whole),
+            ("plain", Need::Nothing),
+            ("plain.list", Need::Nothing),
+            ("sets", Need::Parts),
+            ("sets.list", Need::Nothing),
+            ("sets.set", Need::Parts),
+            ("ruled", Need::Parts),
+            ("ruled.list", Need::Whole),
+            ("either", Need::Nothing),
+            ("either.list", Need::Whole),
+            ("free.any.depth", Need::Nothing),
+            ("embedded", Need::Parts),
+            ("embedded.list", Need::Whole),
+        ] {
+            let steps: Vec<&str> = path.split('.').collect();
+            assert_eq!(need(schema.node(), &steps), expect, "{path}");
+        }
+    }
+}
