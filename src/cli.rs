@@ -22,6 +22,7 @@ pub mod k3s;
 pub mod kubeconfig;
 pub mod kubelet;
 pub mod kubernetes;
+mod logging;
 pub mod metrics;
 pub mod migrate;
 pub mod network;
@@ -47,6 +48,7 @@ pub mod upgrade;
 pub mod witness;
 
 pub use cluster::{Check, ClusterArgs, Output, StatusArgs};
+pub use logging::{LogArgs, LogFormat};
 pub use masters::data_dir::DATA_DIR;
 pub use parse::{parse, parse_flags, subcommand};
 pub use token::{TokenArgs, TokenCommand};
@@ -553,44 +555,6 @@ fn host_name(text: &str) -> Result<String, &'static str> {
         _ => Err(
             "a host name has no spaces and only ASCII letters; write others as Punycode (xn--…)",
         ),
-    }
-}
-
-/// Flags that concern what is written to standard error.
-#[derive(Args, Debug, Clone)]
-pub struct LogArgs {
-    /// Log level: error, warn, info, debug, trace, or a filter such as `info,raft_store=debug`.
-    #[arg(
-        long,
-        value_name = "FILTER",
-        default_value = "info",
-        env = "XEBEC_LOG",
-        value_parser = log_level
-    )]
-    pub log_level: String,
-    /// Log format.
-    #[arg(long, value_enum, default_value_t = LogFormat::Text)]
-    pub log_format: LogFormat,
-    /// About k3s' words that have no effect.
-    #[arg(skip)]
-    pub notices: Vec<String>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum LogFormat {
-    #[value(alias = "console")]
-    Text,
-    Json,
-}
-
-/// A level or a filter. What etcd has above errors ends the process here, and is logged as an error.
-fn log_level(text: &str) -> anyhow::Result<String> {
-    match text.to_lowercase().as_str() {
-        "warning" => Ok("warn".to_owned()),
-        "fatal" | "panic" | "dpanic" => Ok("error".to_owned()),
-        level @ ("error" | "warn" | "info" | "debug" | "trace" | "off") => Ok(level.to_owned()),
-        _ if text.contains(['=', ',', '[']) => Ok(text.to_owned()),
-        _ => anyhow::bail!("expected a log level, or a filter such as info,raft_store=debug"),
     }
 }
 

@@ -51,7 +51,7 @@ pub async fn exchange(
     key.open(&grant).ok_or(ExchangeError::Unproven)
 }
 
-/// Has the master at `url` verify the token and judge the `applicant`. Changes nothing in the cluster.
+/// Has the master at `url` verify the token and evaluate the `applicant`. Changes nothing in the cluster.
 pub async fn check(
     url: &str,
     role: Role,
