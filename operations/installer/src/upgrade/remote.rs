@@ -164,6 +164,14 @@ impl Remote<'_> {
 mod tests {
     use super::*;
 
+    const SYSTEMCTL: &str = r#"systemctl() {
+        case "$*" in
+        *ExecStart*) echo "{ path=$PWD/xebec ; }" ;;
+        *MainPID*) echo "$SERVICE" ;;
+        *) echo "$1" >>calls ;;
+        esac
+    }"#;
+
     #[test]
     fn keepalive_options_are_added_only_to_openssh_commands() {
         for (command, gets) in [("ssh", true), ("/bin/ssh -l a", true), ("tsh ssh", false)] {
@@ -173,16 +181,45 @@ mod tests {
         }
     }
 
+    /// The service is a shell, so its subcommand runs the script `snapshot` beside the certificates.
+    #[test]
+    fn a_snapshot_is_saved_in_the_data_directory_wherever_the_store_is() {
+        for store in ["data/server/store", "fast disk", "disk/store"] {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().canonicalize().unwrap();
+            let (server, store) = (path.join("data/server"), path.join(store));
+            std::fs::create_dir_all(server.join("tls/etcd")).unwrap();
+            std::fs::write(server.join("tls/etcd/snapshot"), r#"echo saved >"$2""#).unwrap();
+            std::fs::create_dir_all(&store).unwrap();
+            if !store.starts_with(&server) {
+                std::os::unix::fs::symlink(&store, server.join("store")).unwrap();
+            }
+            let mut service = std::process::Command::new("sh")
+                .args(["-c", "read -r line"])
+                .stdin(Stdio::piped())
+                .stdout(File::open(path.join("data")).unwrap())
+                .stderr(File::create(store.join("LOCK")).unwrap())
+                .spawn()
+                .unwrap();
+            let step = std::process::Command::new("sh")
+                .args(["-c", &format!("{SYSTEMCTL}\n{STEPS}")])
+                .args(["xebec", "server", "snapshot", "https://127.0.0.1:2379"])
+                .env("SERVICE", service.id().to_string())
+                .current_dir(&path)
+                .output();
+            service.wait().unwrap();
+            let step = step.unwrap();
+            assert!(step.status.success(), "{step:?}");
+            let printed = String::from_utf8(step.stdout).unwrap();
+            let file = Path::new(printed.trim());
+            assert!(file.starts_with(server.join("snapshots")), "{printed}");
+            assert_eq!(std::fs::read_to_string(file).unwrap(), "saved\n");
+        }
+    }
+
     /// The service is a shell, so its conversion runs the script `convert-data` in the working directory.
     #[test]
     fn rollback_converts_the_stopped_service_and_always_restarts_it() {
-        const SYSTEMCTL: &str = r#"systemctl() {
-            case "$*" in
-            *ExecStart*) echo "{ path=$PWD/xebec ; }" ;;
-            *MainPID*) echo "$SERVICE" ;;
-            *) echo "$1" >>calls ;;
-            esac
-        }"#;
         for (status, installed) in [(0, "older"), (1, "newer")] {
             let dir = tempfile::tempdir().unwrap();
             let path = dir.path().canonicalize().unwrap();

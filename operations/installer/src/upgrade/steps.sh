@@ -49,8 +49,11 @@ stage)
     { tail --zero-terminated --lines=+2 "$process/cmdline"; printf -- '--help\0'; } | xargs -0 "$staged/xebec" >/dev/null
     ;;
 snapshot)
-    server=$(readlink "$process"/fd/* | sed -n 's,/store/LOCK$,,p')
-    cd "${server:?}/tls/etcd"
+    # The store's real path does not lead to the data directory if that only links to it, but the service has that directory open too.
+    server=$(readlink "$process"/fd/* | sed -e 's,/store/LOCK$,,' -e t -e 's,$,/server,' |
+        while read -r one; do [ ! -d "$one/tls/etcd" ] || [ ! -f "$one/store/LOCK" ] || echo "$one"; done | sed -n 1p)
+    [ -n "$server" ] || fail "$unit has no data directory open"
+    cd "$server/tls/etcd"
     umask 077
     mkdir -p "$server/snapshots"
     file=$server/snapshots/before-upgrade-$(date -u +%Y-%m-%dT%H%M%SZ).snapshot
