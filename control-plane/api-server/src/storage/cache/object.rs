@@ -23,6 +23,14 @@ pub(super) const NODE_FIELD: &str = "spec.nodeName";
 /// The key and value of a label.
 type Label = (Box<str>, Box<str>);
 
+/// A field that a selector has asked for, in a list that is read without a lock. A kind has only a few selectable fields.
+#[derive(Debug)]
+struct ExtractedField {
+    path: Box<str>,
+    value: Option<Box<str>>,
+    next: OnceLock<Box<ExtractedField>>,
+}
+
 /// A cached object. Everything except its bytes is computed lazily.
 #[derive(Debug)]
 pub(crate) struct CachedObject {
@@ -39,6 +47,7 @@ pub(crate) struct CachedObject {
     labels: OnceLock<Box<[Label]>>,
     /// Where the raw value of [`NODE_FIELD`] is in `text`; empty if there is none.
     node_at: OnceLock<Range<u32>>,
+    fields: OnceLock<Box<ExtractedField>>,
     /// The parsed object, while [`Parsed`](super::parsed::Parsed) keeps it cached.
     pub(super) parsed: Mutex<Option<Arc<Value>>>,
     protobuf: OnceLock<Box<Encoded>>,
@@ -57,6 +66,7 @@ impl CachedObject {
             revision: entry.mod_revision,
             labels: OnceLock::new(),
             node_at: OnceLock::new(),
+            fields: OnceLock::new(),
             parsed: Mutex::default(),
             protobuf: OnceLock::new(),
         })
@@ -146,13 +156,25 @@ impl CachedObject {
         all.filter(move |(name, _)| members.iter().any(|member| member.as_bytes() == *name))
     }
 
-    /// The text of the scalar at a path (dots between names).
+    /// The text of the scalar at a path (dots between names). It is extracted only once, because the feed asks for it for each watcher.
     pub fn field(&self, path: &str) -> Option<Cow<'_, str>> {
         if path == NODE_FIELD {
             return self.node();
         }
-        let path: Vec<&str> = path.split('.').collect();
-        scan::text(scan::find(&self.text, &path)?)
+        let extract = || {
+            let steps: Vec<&str> = path.split('.').collect();
+            let value = scan::find(&self.text, &steps).and_then(scan::text);
+            Box::new(ExtractedField {
+                path: path.into(),
+                value: value.map(|value| value.into_owned().into_boxed_str()),
+                next: OnceLock::new(),
+            })
+        };
+        let mut field = self.fields.get_or_init(extract);
+        while *field.path != *path {
+            field = field.next.get_or_init(extract);
+        }
+        field.value.as_deref().map(Cow::Borrowed)
     }
 
     /// The text of [`NODE_FIELD`].
@@ -308,6 +330,18 @@ mod tests {
         );
         assert_eq!((pod.label("x"), pod.label("y")), (Some("1"), None));
         assert_eq!(pod.field("spec.n").as_deref(), Some("2"));
+    }
+
+    #[test]
+    fn each_field_is_extracted_only_once() {
+        let mut pod = object(r#"{"metadata":{},"spec":{"a":"x\ny","b":2}}"#, 7);
+        for _ in 0..2 {
+            assert_eq!(pod.field("spec.a").as_deref(), Some("x\ny"));
+            assert_eq!(pod.field("spec.absent"), None);
+            assert_eq!(pod.field("spec.b").as_deref(), Some("2"));
+            // A second scan would find other values.
+            pod.text = Bytes::from_static(br#"{"spec":{"a":1,"absent":1,"b":1}}"#);
+        }
     }
 
     #[test]
