@@ -35,9 +35,9 @@ pub mod versions;
 
 pub use apply::{
     ApplyError, Conflict, FieldManager, FieldSet, Node, ObjectType, OtherVersion, PathElement,
-    Scalar, Shape, TypeRef, Versions, apply, keyed_element, managed_fields_after_create,
-    managed_fields_after_update, merge_configuration, reset_fields, set_element,
-    update_managed_fields,
+    Scalar, ScaleHandler, Shape, TypeRef, Versions, apply, keyed_element,
+    managed_fields_after_create, managed_fields_after_update, merge_configuration, reset_fields,
+    set_element, update_managed_fields,
 };
 pub use columns::ColumnSet;
 pub use component_helpers::{

@@ -3,7 +3,8 @@
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/registry/customresource/etcd.go`.
 
 use api_machinery::{
-    FieldError, FieldErrors, FieldPath, ObjectExt, ObjectMutExt, Status, go_quote, go_value,
+    FieldError, FieldErrors, FieldPath, FieldSet, ObjectExt, ObjectMutExt, Status, go_quote,
+    go_value,
 };
 use serde_json::{Value, json};
 
@@ -86,6 +87,11 @@ fn text_at<'v>(object: &'v Value, path: &str) -> Result<Option<&'v str>, String>
 }
 
 impl Scale {
+    /// Returns the field of the desired replica count, as field managers own it.
+    pub fn replicas_field(&self) -> FieldSet {
+        FieldSet::of_fields(&[steps(&self.spec_replicas_path).as_slice()])
+    }
+
     /// Returns whether the value at `path` is one of the subresource's values, contains one, or is within one.
     pub(crate) fn reads(&self, path: &[&str]) -> bool {
         [&self.spec_replicas_path, &self.status_replicas_path]
@@ -129,9 +135,12 @@ impl Scale {
             "kind": "Scale",
             "apiVersion": "autoscaling/v1",
             "metadata": metadata,
-            "spec": {"replicas": desired.unwrap_or(UNSET)},
+            "spec": {},
             "status": {"replicas": actual.unwrap_or_default()},
         });
+        if desired != Some(0) {
+            scale["spec"]["replicas"] = desired.unwrap_or(UNSET).into();
+        }
         if let Some(path) = &self.label_selector_path
             && let Some(selector) = text_at(object, path).map_err(Status::internal_error)?
             && !selector.is_empty()
@@ -214,6 +223,9 @@ mod tests {
         read["spec"]["replicas"] = 5.into();
         scale().set(&mut object, &read).expect("a number");
         assert_eq!(object["spec"]["replicas"], 5);
+        object["spec"]["replicas"] = 0.into();
+        let read = scale().get(&object).expect("has replicas");
+        assert_eq!(read["spec"], json!({}), "zero is omitted");
     }
 
     #[test]

@@ -95,30 +95,38 @@ pub(crate) fn merge(
     current: Option<&Value>,
     config: &Value,
 ) -> Result<Value, Status> {
-    if cx.query.field_manager.is_empty() {
-        let path = FieldPath::root("fieldManager");
-        let error = FieldError::required(&path, "is required for apply patch");
-        return Err(Status::invalid("meta.k8s.io", "PatchOptions", "", &[error]));
-    }
-    let force = cx.query.force == Some(true);
+    let force = is_forced(cx)?;
     let applied = as_author(cx, resource, Some(conversions), |author| {
         resource.types.apply(author, current, config, force)
     });
     let applied =
         applied.ok_or_else(|| Status::not_implemented("server-side apply of this kind"))?;
-    applied.map_err(|error| {
-        let message = error.to_string();
-        match error {
-            ApplyError::Conflicts(conflicts) => {
-                let causes = conflicts.iter().map(|conflict| StatusCause {
-                    cause_type: "FieldManagerConflict".into(),
-                    message: conflict.cause(),
-                    field: conflict.path.clone(),
-                });
-                Status::apply_conflict(causes.collect(), message)
-            }
-            ApplyError::BadRequest(_) => Status::bad_request(message),
-            ApplyError::Internal(_) => Status::new(500, Reason::Unknown, message),
+    applied.map_err(rejection)
+}
+
+/// Returns whether an apply is forced, or 422 if it names no field manager.
+pub(super) fn is_forced(cx: &Context) -> Result<bool, Status> {
+    if cx.query.field_manager.is_empty() {
+        let path = FieldPath::root("fieldManager");
+        let error = FieldError::required(&path, "is required for apply patch");
+        return Err(Status::invalid("meta.k8s.io", "PatchOptions", "", &[error]));
+    }
+    Ok(cx.query.force == Some(true))
+}
+
+/// Returns the response to an apply that has failed.
+pub(super) fn rejection(error: ApplyError) -> Status {
+    let message = error.to_string();
+    match error {
+        ApplyError::Conflicts(conflicts) => {
+            let causes = conflicts.iter().map(|conflict| StatusCause {
+                cause_type: "FieldManagerConflict".into(),
+                message: conflict.cause(),
+                field: conflict.path.clone(),
+            });
+            Status::apply_conflict(causes.collect(), message)
         }
-    })
+        ApplyError::BadRequest(_) => Status::bad_request(message),
+        ApplyError::Internal(_) => Status::new(500, Reason::Unknown, message),
+    }
 }

@@ -1,8 +1,8 @@
 //! `scale`: how many replicas a workload wants, in the same form for all of them (`kubectl scale`, autoscalers).
 
 use api_machinery::{
-    LabelSelector, ObjectExt, ObjectMutExt, Status, apply_merge_patch, parse_merge_patch,
-    scale_columns,
+    FieldManager, FieldSet, LabelSelector, ObjectExt, ObjectMutExt, ScaleHandler, Schema, Status,
+    TypeId, apply, apply_merge_patch, parse_merge_patch, scale_columns, update_managed_fields,
 };
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -21,6 +21,7 @@ const EXPECTED: Expected<'static> = Expected {
     api_version: "autoscaling/v1",
     kind: "Scale",
 };
+const REPLICAS: &[&str] = &["spec", "replicas"];
 static BODY: Body = Body {
     of: patched_scale,
     set: changed,
@@ -39,25 +40,9 @@ pub(super) async fn run(
     let dry_run = cx.query.dry_run("UpdateOptions")?;
     let body = body.read().await?;
     let wanted = ScaleUpdate::parse(cx, resource, &body)?;
-    let update = |current: &Value| changed(resource, current, &wanted.scale(resource, current)?);
-    let apply = |current: &Value, conversions: &Conversions| {
-        let scale = wanted.scale(resource, current)?;
-        // The manager owns the field in the object itself, and conflicts with its other owners there.
-        let mut config = json!({
-            "apiVersion": &*resource.api_version,
-            "kind": &*resource.kind.kind,
-            "metadata": {"name": current.name()},
-        });
-        if wanted.applies_replicas() {
-            set_replicas(resource, &mut config, &scale)?;
-        }
-        let merged = field_manager::merge(cx, resource, conversions, Some(current), &config)?;
-        changed(resource, &merged, &scale)
-    };
-    let change = match wanted {
-        ScaleUpdate::Apply(_) => verbs::Change::Apply(&apply),
-        _ => verbs::Change::Update(&update),
-    };
+    // Ownership is tracked on the Scale, so every write brings its own `managedFields`, as an apply does.
+    let write = |current: &Value, _: &Conversions| wanted.write(cx, resource, current);
+    let change = verbs::Change::Apply(&write);
     let path = UpdatePath::Body(&BODY);
     let json = verbs::update_object(core, cx, resource, path, change, dry_run).await?;
     response(cx, scale_of(resource, &render::served(resource, &json)?)?)
@@ -96,27 +81,88 @@ impl ScaleUpdate {
         }
     }
 
-    fn applies_replicas(&self) -> bool {
-        matches!(self, Self::Apply(config) if config.field(&["spec", "replicas"]).is_some())
+    /// Returns the object with the replica count that the request wants, and with that count's new owners.
+    fn write(&self, cx: &Context, resource: &Resource, current: &Value) -> Result<Value, Status> {
+        let object_type = Schema::global()
+            .kind("autoscaling", "v1", EXPECTED.kind)
+            .ok_or_else(|| Status::internal_error("the type Scale is unknown"))?;
+        let owners = ScaleHandler {
+            api_version: &resource.api_version,
+            replicas: &|api_version: &str| replicas_field(resource, api_version),
+        };
+        let mut live = patched_scale(resource, current)?;
+        owners.copy_to_scale(current, &mut live);
+        let scale = field_manager::as_author(cx, resource, None, |author| {
+            let writer = FieldManager {
+                object_type,
+                api_version: EXPECTED.api_version,
+                manager: author.manager,
+                subresource: author.subresource,
+                reset: &FieldSet::default(),
+                now: author.now,
+                versions: None,
+            };
+            self.scale(cx, resource, &writer, current, live)
+        })?;
+        let mut object = changed(resource, current, &scale)?;
+        owners.copy_to_object(&scale, &mut object);
+        Ok(object)
     }
 
-    /// Returns the Scale that the request wants for the object.
-    fn scale(&self, resource: &Resource, current: &Value) -> Result<Value, Status> {
+    /// Returns the Scale that the request makes of `live`, with its `managedFields`.
+    fn scale(
+        &self,
+        cx: &Context,
+        resource: &Resource,
+        writer: &FieldManager<'_, TypeId>,
+        current: &Value,
+        mut live: Value,
+    ) -> Result<Value, Status> {
         let mut scale = match self {
             Self::Scale(scale) => {
                 preconditions::check_stored(resource, scale, current, Field::Uid)?;
                 scale.clone()
             }
-            Self::Patch(patch) | Self::Apply(patch) => {
-                apply_merge_patch(&patched_scale(resource, current)?, patch)
+            Self::Patch(patch) => apply_merge_patch(&live, patch),
+            Self::JsonPatch(patch) => patch.apply(&live)?,
+            Self::Apply(config) => {
+                // The first replica count of a custom resource does not conflict with the placeholder.
+                if config.field(REPLICAS).is_some() && scale_of(resource, current).is_err() {
+                    live.remove_field(REPLICAS);
+                }
+                let force = field_manager::is_forced(cx)?;
+                apply(writer, Some(&live), config, force).map_err(field_manager::rejection)?
             }
-            Self::JsonPatch(patch) => patch.apply(&patched_scale(resource, current)?)?,
         };
         // A patch may have put anything anywhere: a text must not count as no replicas.
         virtual_resources::typed(&EXPECTED, &mut scale)?;
         prepare::ensure_namespace(resource, current.namespace(), &mut scale)?;
-        Ok(scale)
+        if matches!(self, Self::Apply(_)) {
+            return Ok(scale);
+        }
+        // A Scale omits zero, so an update to zero leaves the count without an owner.
+        if scale.number(REPLICAS) == Some(0) {
+            scale.remove_field(REPLICAS);
+        }
+        scale.remove_field(&field_manager::MANAGED_FIELDS);
+        Ok(update_managed_fields(writer, Some(&live), scale))
     }
+}
+
+/// Returns the field of the replica count in an API version, as [`ScaleHandler::replicas`] expects it.
+fn replicas_field(resource: &Resource, api_version: &str) -> Option<FieldSet> {
+    let Some(own) = resource.types.scale() else {
+        return Some(FieldSet::of_fields(&[REPLICAS]));
+    };
+    if *api_version == *resource.api_version {
+        return Some(own.replicas_field());
+    }
+    let version = resource.versions.as_ref()?.find(api_version)?;
+    let field = version
+        .scale
+        .as_ref()
+        .map(structural::Scale::replicas_field);
+    Some(field.unwrap_or_default())
 }
 
 /// Returns the object with the replica count of `scale`, subject to the preconditions that `scale` names.

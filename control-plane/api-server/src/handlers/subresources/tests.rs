@@ -458,6 +458,50 @@ async fn scale_rejects_replicas_that_are_not_a_number() {
     assert_eq!(scaled["spec"]["replicas"], 3);
 }
 
+/// The expected owners are those that kube-apiserver 1.36 gives.
+#[tokio::test]
+async fn scale_tracks_the_owners_of_the_replica_count_on_the_scale() {
+    let cluster = Cluster::start().await;
+    let path = "/apis/apps/v1/namespaces/default/deployments/d";
+    let mut object = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d"}, "spec": spec_of("Deployment")});
+    object["spec"]["replicas"] = 1.into();
+    let create = format!("{path}?fieldManager=creator");
+    let created = cluster.ask(Verb::Patch, &create, APPLY, &object).await;
+    created.expect("created");
+    for (media_type, query, replicas, expected) in [
+        (MERGE, "a", 1, Some("creator")),
+        (MERGE, "a", 2, Some("a")),
+        (MERGE, "b", 2, Some("a")),
+        (MERGE, "b", 0, Some("")),
+        (MERGE, "a", 3, Some("")),
+        (APPLY, "c", 4, None),
+        (APPLY, "c&force=true", 4, Some("c")),
+        (APPLY, "c", 0, Some("c")),
+        (APPLY, "c", 1, Some("c")),
+        (MERGE, "a", 2, Some("a")),
+    ] {
+        let scale = json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "d"}, "spec": {"replicas": replicas}});
+        let url = format!("{path}/scale?fieldManager={query}");
+        let outcome = cluster.ask(Verb::Patch, &url, media_type, &scale).await;
+        let Some(expected) = expected else {
+            refused(outcome, 409, "before-first-apply");
+            continue;
+        };
+        outcome.expect("scaled");
+        let object = cluster.get(path).await;
+        let entries = object["metadata"]["managedFields"].as_array();
+        let mut owners = Vec::new();
+        for entry in entries.expect("entries") {
+            if entry["fieldsV1"]["f:spec"]["f:replicas"].is_object() {
+                assert_eq!(entry["time"].is_null(), entry["subresource"] == "scale");
+                owners.extend(entry["manager"].as_str());
+            }
+        }
+        assert_eq!(owners.join(" "), expected, "{query} {replicas}");
+        assert_eq!(object["spec"]["replicas"], replicas);
+    }
+}
+
 #[tokio::test]
 async fn namespace_finalize_subresource_changes_only_the_finalizers() {
     let cluster = Cluster::start().await;
