@@ -76,7 +76,7 @@ pub fn init(args: &LogArgs) -> Result<()> {
     Ok(())
 }
 
-/// The filter, with a directive for each moved module that it covers under the former path.
+/// Returns the log filter with an added directive for each moved module that it covers under the module's former path.
 fn with_moved_modules(filter: &str) -> String {
     let parts = filter
         .split(',')
@@ -121,7 +121,7 @@ mod tests {
     use super::with_moved_modules;
 
     #[test]
-    fn a_former_path_still_sets_the_level_of_a_moved_module() {
+    fn log_filter_with_a_former_module_path_still_sets_the_level_of_the_moved_module() {
         assert_eq!(
             with_moved_modules("info,raft_store=debug"),
             "info,raft_store=debug"

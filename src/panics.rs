@@ -61,7 +61,8 @@ mod tests {
 
     use component_metrics::Component;
 
-    /// The test runs itself a second time under the script that wraps all whole-system tests and chaos runs.
+    /// Checks that a caught panic is counted and fails the test run. The test runs itself a second time under the script that wraps all
+    /// whole-system tests and chaos runs.
     #[test]
     fn a_panic_that_is_caught_is_counted_and_fails_the_run() {
         const INNER: &str = "XEBEC_TEST_PANICS";

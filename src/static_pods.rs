@@ -36,7 +36,7 @@ enum ManifestError {
     Reference(&'static str),
 }
 
-/// The pod that the file describes on this node, with its name there and its uid.
+/// Reads a static pod's manifest, and returns the pod with the name and the uid that it has on this node.
 pub fn read(path: &Path, node_name: &str) -> Result<Pod, Box<dyn Error + Send + Sync>> {
     let (pod, warnings) = parse(&text_file::read(path)?, node_name)?;
     for warning in warnings {

@@ -1,5 +1,5 @@
-//! The agent undoes all that it did, and nothing else: once all pods are deleted, the machine has no more processes, cgroups, mounts,
-//! addresses and files than before the first pod, and the host still has its own disks, files and processes.
+//! Checks that the node agent cleans up everything that it created, and nothing else: once all pods are deleted, the machine has no more
+//! processes, cgroups, mounts, addresses and files than before the first pod, and the host still has its own disks, files and processes.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

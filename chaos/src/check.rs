@@ -46,7 +46,7 @@ impl Verdict {
     }
 }
 
-/// A checker's violations; those above the limit are only counted.
+/// The violations that a checker found. Violations beyond the reporting limit are only counted.
 #[derive(Default)]
 pub struct Findings {
     pub looked_at: usize,
@@ -87,7 +87,7 @@ impl Findings {
 
 type Check = fn(&History) -> Findings;
 
-/// One row per checker.
+/// The table of checkers, each with its name, the property that it checks, and its function.
 const CHECKERS: &[(&str, &str, Check)] = &[
     (
         "linearizable",

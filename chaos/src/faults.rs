@@ -95,11 +95,11 @@ pub enum Kind {
     Members,
     /// The members are stopped with SIGTERM and restarted, one after the other.
     RollingRestart,
-    /// kill -9 of all members at once.
+    /// All members are killed with SIGKILL at once.
     All,
     /// A node's agent is killed with SIGKILL, while its containers keep running.
     Agent,
-    /// kill -9 of the databases on a node.
+    /// The database processes on a node are killed with SIGKILL.
     Containers,
     /// A whole node stops, including its containers and mounts, and starts again later.
     Reboot,

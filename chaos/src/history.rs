@@ -41,7 +41,7 @@ const SPACES: [(Space, &str); 6] = [
     (Space::Fenced, "fenced"),
 ];
 
-/// All keys of a run begin with this.
+/// The prefix of all keys that a run writes.
 pub const PREFIX: &str = "/chaos/";
 
 impl Space {
@@ -100,7 +100,7 @@ impl Serialize for Key {
 #[derive(Clone, Debug, Serialize)]
 pub struct Operation {
     pub client: u32,
-    /// Which member was called.
+    /// The index of the member that was called.
     pub member: usize,
     pub invoke: Nanos,
     /// The time at which the call got its response or was abandoned.
@@ -273,7 +273,7 @@ pub struct VolumeUse {
 pub enum Did {
     /// The database has started and found this last value, or `None` if earlier values are missing.
     Open(Option<u64>),
-    /// The value is on the disk, and clients were told so.
+    /// The database has synced this value to disk and acknowledged it to clients.
     Acknowledge(u64),
 }
 
@@ -309,7 +309,7 @@ impl fmt::Display for Noticed {
     }
 }
 
-/// How a cluster with nodes came back after faults.
+/// The outcome of waiting for a cluster with nodes to recover after faults.
 #[derive(Clone, Debug, Serialize)]
 pub struct Recovery {
     /// When the last fault ended, since the start of the run.
@@ -330,7 +330,7 @@ impl fmt::Display for Recovery {
     }
 }
 
-/// What became of a small node's pods when one of its resources was used up.
+/// The outcome for a small node's pods when one of the node's resources was exhausted.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Exhaustion {
     /// The time of the fault, since the start of the run.
@@ -348,7 +348,7 @@ pub struct Exhaustion {
     pub failure: Option<String>,
 }
 
-/// What a client of a load balancer's address saw while a part of the cluster had failed.
+/// The requests of a client to a load balancer's address, and their results, during a partial failure of the cluster.
 #[derive(Clone, Debug, Serialize)]
 pub struct PartialFailure {
     pub fault: String,

@@ -35,7 +35,7 @@ for target; do (timeout 3 wget -qO /dev/null "http://$target:8080/" 2>/dev/null 
 wait
 "#;
 
-/// Makes the pods and the Service that live through the faults, and waits until the cluster works for the first time.
+/// Creates the pods and the Service that run throughout the faults, and waits until the cluster works for the first time.
 pub async fn start(cluster: &Cluster) -> Result<()> {
     let mut template = pod(PEERS);
     // Their mounts would count as left over at the end.

@@ -21,7 +21,7 @@ use crate::volumes::nothing_is_mounted;
 
 const PODS: usize = 4;
 const LIMIT: Duration = Duration::from_secs(120);
-/// Clients work with each mixture of versions for this long.
+/// How long the clients run against each mixture of versions during an upgrade.
 const BETWEEN: Duration = Duration::from_secs(3);
 
 /// Real pods behind a Service, and its clients.
@@ -106,7 +106,8 @@ pub async fn there_and_back(
     }
 }
 
-/// Raises the version of Kubernetes and lowers it again, after an object that only the higher version has was refused as an obstacle.
+/// Raises the cluster's Kubernetes version and lowers it again. In between, it checks that the downgrade is rejected while an object exists
+/// that only the higher version has.
 async fn raise_and_lower(nemesis: &Nemesis, cluster: &Cluster) -> Result<()> {
     const BUNDLES: &str = "/apis/certificates.k8s.io/v1/clustertrustbundles";
     const ROOT_CA: &str = "/api/v1/namespaces/default/configmaps/kube-root-ca.crt";

@@ -92,7 +92,8 @@ async fn come_and_go(masters: Vec<Kubeconfig>, mut random: Random, stopping: Rc<
     }
 }
 
-/// Returns as soon as this master shows a volume for a new claim, when the claim is probably not bound yet.
+/// Creates a pod with a new claim, and returns as soon as this master shows a volume for that claim. The claim is then probably not bound
+/// yet.
 pub async fn provisioned(cluster: &Cluster, master: usize, name: &str) -> Result<()> {
     let mut api = cluster.api(master)?;
     let list: Json = serde_json::from_slice(&api.get(VOLUMES, CALL_LIMIT).await?)?;
@@ -160,7 +161,7 @@ pub async fn asked(cluster: &Cluster, ask: impl AsyncFn(&mut Api) -> Result<()>)
     .await
 }
 
-/// kill -9 of the databases on one node.
+/// Kills the database processes on one node with SIGKILL.
 pub fn kill_databases(cluster: &Cluster, node: usize) -> Result<()> {
     let marks = objects::marks(&journal(cluster)?, &cluster.agents[node].name);
     for process in processes::with_variables(&marks) {

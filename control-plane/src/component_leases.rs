@@ -88,7 +88,8 @@ fn is_current(spec: &LeaseSpec, identity: &str, now: Timestamp) -> bool {
         && age.is_some_and(|age| (0..i64::from(DURATION_SECONDS / 2)).contains(&age))
 }
 
-/// The Lease as `identity` holds it from `now` on. A new holder counts as a transition, the first one does not.
+/// Returns the Lease's spec as renewed by `identity` at `now`. A change of holder counts as a transition, but the first acquisition does
+/// not.
 fn renewed(before: LeaseSpec, identity: &str, now: Timestamp) -> LeaseSpec {
     let same = before.holder_identity.as_deref() == Some(identity);
     let transitions = match (&before.holder_identity, same) {

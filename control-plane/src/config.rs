@@ -18,7 +18,7 @@ use tokio::sync::watch;
 pub struct ControlPlaneConfig {
     /// `DATA_DIR/server`: certificates and the admin kubeconfig.
     pub directory: PathBuf,
-    /// Where the API listens; port 0 takes a free one.
+    /// The address on which the API server listens. Port 0 selects a free port.
     pub listen: SocketAddr,
     /// The settings of a test cluster. Set only in a cluster that exists for one test.
     pub test: Option<TestConfig>,
@@ -42,7 +42,7 @@ pub struct ControlPlaneConfig {
     pub tls_sans: Vec<String>,
     /// The audit log's configuration, or `None` to disable auditing.
     pub audit: Option<AuditConfig>,
-    /// Authentication, authorization and admission.
+    /// The options for authentication, authorization and admission.
     pub security: SecurityOptions,
     /// Where to write a copy of the admin kubeconfig, if anywhere.
     pub write_kubeconfig: Option<pki::KubeconfigFile>,
@@ -66,13 +66,14 @@ pub struct ControlPlaneConfig {
     pub version: String,
     /// The cluster id of the store, which every restore and reset changes; 0 before the store is open.
     pub store_cluster_id: u64,
-    /// Keeps a restored copy from calling the original's webhooks and pods.
+    /// The network isolation that keeps a restored copy of a cluster from calling the original's webhooks and pods.
     pub isolation: dialer::Isolation,
     /// The health checks of this master. Its node has separate ones.
     pub health: Health,
 }
 
-/// How a test cluster differs from a master. It also does not encrypt Secrets, since its store is in memory.
+/// The settings in which a test cluster differs from a real master. A test cluster also does not encrypt Secrets, since its store is in
+/// memory.
 #[derive(Clone, Debug)]
 pub struct TestConfig {
     /// The API's sockets, used instead of `listen`. They are served only once the bootstrap objects exist, so any response means that the

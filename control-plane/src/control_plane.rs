@@ -1,4 +1,4 @@
-//! A whole control plane: certificates, API server, and what runs where leadership is. Start and stop.
+//! Starts and stops a whole control plane: its certificates, the API server, and the scheduler and controllers that run on the leader.
 //!
 //! Upstream: `cmd/kube-apiserver/app`.
 
@@ -230,7 +230,7 @@ impl ControlPlane {
         &self.kubeconfig
     }
 
-    /// The API for callers in the process.
+    /// Returns the backend through which callers in this process use the API.
     pub fn backend(&self) -> Arc<dyn Backend> {
         self.api.backend()
     }
@@ -253,7 +253,7 @@ impl ControlPlane {
         self.api.join_pod_network();
     }
 
-    /// Stops scheduler and controllers, then lets running requests end.
+    /// Stops the scheduler and the controllers, then waits for in-flight requests to finish.
     pub async fn shutdown(self) {
         self.shutdown.cancel();
         self.tasks.close();

@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_usable_addresses_are_published() {
+    fn only_master_addresses_usable_by_other_machines_are_published_as_endpoints() {
         let check = |masters: &[&str], expect: &[&str]| {
             let parse = |text: &&str| text.parse::<SocketAddr>().expect("an address");
             let masters: Vec<SocketAddr> = masters.iter().map(parse).collect();

@@ -28,7 +28,7 @@ use crate::{component_leases, endpoints};
 
 const CATCH_UP_RETRY: Duration = Duration::from_millis(100);
 
-/// The fence of the term that this process leads in; none while it does not lead.
+/// A receiver of the fencing token of this process's leadership term, which is `None` while the process is not the leader.
 pub type Leadership = watch::Receiver<Option<Bytes>>;
 
 /// The dependencies of the scheduler and controllers that run on the leader.

@@ -1,6 +1,6 @@
-//! The ConfigMap in which each master lists the names of its API certificate, so that no node gets a certificate for one.
+//! The ConfigMap in which each master lists the names in its API certificate, so that no node gets a certificate for one of these names.
 //!
-//! Only the master itself knows its `--tls-san`. Its entry stays while it is down, and goes when it is removed from the cluster.
+//! Only the master itself knows its `--tls-san`. Its entry stays while it is down, and is deleted when it is removed from the cluster.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub(crate) async fn keep(
     }
 }
 
-/// Writes this master's entry if it differs.
+/// Writes this master's certificate names to its entry in the ConfigMap, if they differ from the stored ones.
 async fn publish(
     client: &Client,
     reader: &dyn ObjectReader,
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_entries_of_removed_masters_are_deleted() {
+    fn only_the_certificate_names_of_removed_masters_are_deleted() {
         let held = json!({"metadata": {"resourceVersion": "7"},
             "data": {"m1": "192.0.2.1 m1", "m2": "192.0.2.2 m2 192.0.2.1", "proxy": "proxy.example.org"}});
         let [first, second] = [1, 2].map(|host| IpAddr::from([192, 0, 2, host]));

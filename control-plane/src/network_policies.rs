@@ -27,7 +27,7 @@ const BACKLOG: usize = 4096;
 /// The number of bytes that a node may fall behind before it is disconnected, since one batch can have megabytes.
 const BACKLOG_BYTES: usize = 64 << 20;
 
-/// A node's request for the stream.
+/// A node's subscription request: the channel on which it receives its stream of NetworkPolicy updates.
 type Subscriber = oneshot::Sender<Result<BoxStream<'static, Bytes>, Status>>;
 
 /// The handler of the route that streams NetworkPolicies to nodes. It serves nothing unless [`Self::run`] is running.
@@ -64,7 +64,7 @@ impl NetworkPolicies {
         })
     }
 
-    /// Serves nodes until it is dropped.
+    /// Streams NetworkPolicy updates to the subscribed nodes until the future is dropped.
     pub(crate) async fn run(&self, backend: Arc<dyn Backend>, reader: Arc<dyn ObjectReader>) {
         let mut subscribers = self.subscribers.lock().await;
         while let Some(first) = subscribers.recv().await {

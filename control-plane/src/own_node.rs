@@ -13,7 +13,7 @@ use serde_json::json;
 /// The label that `kubectl get nodes` shows in the column ROLES.
 const ROLE: &str = "node-role.kubernetes.io/control-plane";
 
-/// Labels the node `name` whenever it appears without its role. Goes on until it is dropped.
+/// Labels the node `name` with the control-plane role whenever it appears without it. Runs until the future is dropped.
 pub async fn keep_role(backend: Arc<dyn Backend>, client: Client, name: String) {
     let mut nodes = match backend.watch("", "nodes") {
         Ok(nodes) => nodes,

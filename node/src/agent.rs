@@ -1,7 +1,7 @@
-//! The one place where the agent's parts meet: built from the configuration, started in order, ended together.
+//! Assembles the agent: builds its parts from the configuration, starts them in order, and stops them together.
 //!
-//! The container runtime, the pod network, the service proxy and DNS start at once, from what is on the disk: they need no master,
-//! and none waits for another. Only `pods` waits, for the runtime and for the node's registration (docs/nodes.md).
+//! The container runtime, the pod network, the service proxy and DNS start at once, from what is on the disk: they need no master, and none
+//! waits for another. Only `pods` waits, for the runtime and for the node's registration (docs/nodes.md).
 //!
 //! Upstream: `cmd/kubelet/app/server.go`.
 

@@ -43,7 +43,7 @@ const PKI: &str = "pki";
 /// The settings with which a node joins a cluster.
 #[derive(Debug, Clone)]
 pub struct EnrollConfig {
-    /// `https://HOST:PORT` of any master.
+    /// The URL of any master, as `https://HOST:PORT`.
     pub server: String,
     /// The source of the join token, which is needed only while the node has no certificates.
     pub token: Option<TokenSource>,
@@ -53,7 +53,7 @@ pub struct EnrollConfig {
     pub node_ip: IpAddr,
     /// Further addresses of the Node that go into its serving certificate.
     pub further_ips: Vec<IpAddr>,
-    /// `DATA_DIR/agent`
+    /// The agent's directory, `DATA_DIR/agent`.
     pub agent_dir: PathBuf,
     /// The health registry in which the node reports what it waits for.
     pub health: Health,
@@ -101,7 +101,7 @@ impl std::fmt::Debug for EnrollToken {
 /// Why a node could not join.
 #[derive(Debug, thiserror::Error)]
 pub enum EnrollError {
-    /// No certificates and no token.
+    /// The node has neither certificates nor a join token.
     #[error(
         "this node has no certificate of the cluster yet, so it needs a token: --token, from `xebec token create`"
     )]
@@ -180,7 +180,7 @@ pub enum EnrollError {
     /// A certificate file of the node holds no valid certificate.
     #[error("certificate: {}: {source}", path.display())]
     CertificateFile {
-        /// The file.
+        /// The path of the invalid certificate file.
         path: PathBuf,
         /// The error from parsing the certificate file.
         source: CertificateError,
@@ -279,7 +279,7 @@ impl Enrolled {
         identity(&self.files.serving_pair())
     }
 
-    /// The API servers that are known: that of the configuration, then those that the cluster named last.
+    /// Returns the URLs of the known API servers: first the configured server, then the servers that the cluster last advertised.
     pub fn servers(&self) -> Vec<String> {
         let mut servers = vec![self.config.server.clone()];
         let saved = known_servers::read(&self.servers_file());
@@ -291,7 +291,7 @@ impl Enrolled {
         servers
     }
 
-    /// Returns the path of the file that stores the API servers which the cluster names.
+    /// Returns the path of the file that stores the API servers which the cluster advertises.
     pub(crate) fn servers_file(&self) -> PathBuf {
         self.config.agent_dir.join(PKI).join("servers")
     }

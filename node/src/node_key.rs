@@ -34,10 +34,12 @@ impl NodeKey {
         Self::from_seed(&seed)
     }
 
-    /// Returns the public key for a preflight check, and writes nothing. A machine without a key gets one that no Node has.
+    /// Returns the node's public key for a preflight check, without writing anything. If the machine has no key yet, it returns a random
+    /// key that matches no Node.
     ///
     /// # Errors
-    /// The file cannot be read.
+    ///
+    /// Fails if the key file cannot be read.
     pub fn expected_public(agent_dir: &Path) -> io::Result<String> {
         let seed = stored_seed(&agent_dir.join(FILE))?.unwrap_or_else(rand::random);
         Ok(Self::from_seed(&seed)?.public())
@@ -48,7 +50,8 @@ impl NodeKey {
         pair.map(Self).map_err(io::Error::other)
     }
 
-    /// The public key of the machine that a Node belongs to. Kubelets and agents before 0.3 name none.
+    /// Returns the public key of the machine that a Node belongs to, from the Node's annotation. Kubelets and agents before 0.3 do not set
+    /// it.
     pub fn of(node: &Node) -> Option<&str> {
         let annotations = node.metadata.annotations.as_ref()?;
         annotations.get(ANNOTATION).map(String::as_str)

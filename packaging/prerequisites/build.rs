@@ -1,4 +1,4 @@
-//! Names every tool that the build lacks, with the command that installs it, before the long parts begin.
+//! A build script that reports every missing build tool, with the command that installs it, before the slow parts of the build begin.
 
 use std::env;
 use std::process::Command;

@@ -33,7 +33,7 @@ pub enum Command {
     },
     AuthChange(AuthChange),
     AuthToken(AuthToken),
-    /// Another command, which this version of the auth rows has authorized.
+    /// A command wrapped with the version of the users and roles under which it was authorized.
     Authorized {
         version: u64,
         command: Box<Command>,
@@ -113,7 +113,7 @@ fn fixed_u64(reader: &mut Reader) -> Result<u64, DecodeError> {
     Ok(value)
 }
 
-/// A rough size of a command in the log, bytes.
+/// Estimates the size of a command in the log, in bytes.
 pub fn size_hint(command: &Command) -> usize {
     const OVERHEAD: usize = 16;
     fn range(range: &KeyRange) -> usize {

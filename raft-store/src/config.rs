@@ -1,6 +1,6 @@
-//! How a store is opened: its typed configuration and what can go wrong on the way.
+//! The typed configuration with which a store is opened, and the errors of opening it.
 //!
-//! Must not know: flags, environment, files (the binary reads those).
+//! This module must not know flags, the environment or files, which the binary reads.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/config`.
 
@@ -39,11 +39,11 @@ pub struct Config {
     /// Whether `peer_urls` also apply to a member that has data, which then notifies the others that it has moved. etcd instead keeps the
     /// URLs that the cluster knows.
     pub peer_urls_may_change: bool,
-    /// URLs to listen on for other members; none for a member that stays alone.
+    /// The URLs on which to listen for other members; empty for a member that never has peers.
     pub listen_peer_urls: Vec<String>,
     /// How a member without data bootstraps. A member that has data ignores it.
     pub bootstrap: Bootstrap,
-    /// How other members are reached; by default over TCP, with TLS where URLs say so and `peer_tls` has the files.
+    /// The transport to other members. The default is TCP, with TLS for URLs that require it if `peer_tls` has the files.
     pub peer_network: Option<Arc<dyn PeerNetwork>>,
     pub peer_tls: PeerTls,
     /// The URLs that are advertised to clients.
@@ -52,9 +52,9 @@ pub struct Config {
     pub expected_cluster_id: Option<u64>,
     pub heartbeat: Duration,
     pub election_timeout: Duration,
-    /// Largest write request, bytes.
+    /// The maximum size of a write request, in bytes.
     pub max_request_bytes: usize,
-    /// Most operations in a transaction.
+    /// The maximum number of operations in a transaction.
     pub max_txn_ops: usize,
     /// Size of the state above which writes that need space are refused; 0 = no quota.
     pub quota_backend_bytes: u64,
@@ -98,8 +98,8 @@ impl Config {
         limits::REQUEST_TIMEOUT + 2 * self.election_timeout
     }
 
-    /// After how long without a response from a quorum a leader no longer reports itself as leader. etcd's steps down
-    /// after one to two election timeouts.
+    /// Returns how long a leader may go without a response from a quorum before it stops reporting itself as leader. etcd's leader steps
+    /// down after one to two election timeouts.
     pub fn quorum_silence(&self) -> Duration {
         2 * self.election_timeout
     }
@@ -111,7 +111,8 @@ impl Config {
     }
 }
 
-/// Further settings, for [`crate::Store::open_with`]. They are apart from [`Config`], which cannot gain fields compatibly.
+/// Further settings for [`crate::Store::open_with`]. They are separate from [`Config`], to which no field can be added without breaking
+/// compatibility.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Options {
@@ -121,12 +122,12 @@ pub struct Options {
     /// The interval at which the member compares its hash with the other members', in addition to once at its start. It is repaired if a
     /// majority differs.
     pub hash_check_interval: Option<Duration>,
-    /// What an operator can do if data is wrong and no healthy majority is left. It is appended to such errors.
+    /// The advice for an operator if the data is wrong and no healthy majority is left. It is appended to such errors.
     pub recovery_advice: String,
     /// The peer URLs that other members had recently. A member whose state is unreadable reports its own new address to them.
     pub known_peer_urls: Vec<String>,
-    /// How long all members must have run a version that reads the newest data format before an existing directory gets it; by default an
-    /// hour. Version 0.4 then opens the directory only after [`crate::downgrade_data`].
+    /// How long all members must have run a version that reads the newest data format before an existing directory is upgraded to that
+    /// format; by default an hour. Version 0.4 then opens the directory only after [`crate::downgrade_data`].
     pub format_delay: Option<Duration>,
 }
 

@@ -65,7 +65,7 @@ pub enum DataError {
 }
 
 impl DataError {
-    /// The damage, or the error if it is of another kind.
+    /// Returns the damage if this error is damage, and any other error as an [`OpenError`].
     pub fn into_damage(self) -> Result<Damage, OpenError> {
         match self {
             Self::Damaged(damage) => Ok(damage),

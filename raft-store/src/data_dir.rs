@@ -18,7 +18,7 @@ use crate::config::OpenError;
 use crate::mvcc::auth::{AUTH_FORMAT, AuthRows};
 use crate::mvcc::engine::EngineError;
 
-/// The format of a store that never had users or roles.
+/// The data directory's format version for a store that never had users or roles.
 const FORMAT: u32 = 1;
 /// The format that also allows compressed records in the log and references in the state (ADR 0151).
 pub const COMPACT_FORMAT: u32 = 3;
@@ -209,7 +209,7 @@ impl DataDir {
         Some(generation(path, LOG, identity.log_generation))
     }
 
-    /// A directory that does not exist, for a state that may replace the current one.
+    /// Returns a path that does not exist yet, for the directory of a state that may replace the current one.
     pub fn next_state(&self) -> io::Result<PathBuf> {
         absent(generation(
             &self.path,
@@ -218,7 +218,7 @@ impl DataDir {
         ))
     }
 
-    /// A directory that does not exist, for a log that may replace the current one.
+    /// Returns a path that does not exist yet, for the directory of a log that may replace the current one.
     pub fn next_log(&self) -> io::Result<PathBuf> {
         absent(generation(
             &self.path,
@@ -273,7 +273,7 @@ impl DataDir {
         write_json(&self.path, file, content)
     }
 
-    /// Raises the format before the first users or roles are stored.
+    /// Raises the data directory's format version if `auth` has the first users or roles. Call it before they are stored.
     pub fn prepare_for(&self, auth: &AuthRows) -> Result<(), EngineError> {
         let mut current = self.current.lock();
         if auth.version > 0 && current.format < AUTH_FORMAT {

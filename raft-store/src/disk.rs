@@ -34,7 +34,7 @@ const FOR_OTHERS: Amount = Amount::new(128 << 10, 4);
 const RESERVED_FOR_STARTS: Amount = Amount::new(8 << 20, 64);
 /// The part of the reserve that is never released to other programs.
 const RESERVED_FOR_STORE: Amount = Amount::new(24 << 20, 128);
-/// The wait before a write that found the disk full is tried again.
+/// The retry delay after a write found the disk full.
 const RETRY: Duration = Duration::from_millis(200);
 /// The interval between releases from the reserve. RocksDB checks for free space every 5 s, and only then is it known whether a release was
 /// enough.
@@ -119,7 +119,7 @@ pub trait WriteError: Display {
     fn is_disk_full(&self) -> bool;
 }
 
-/// How a file system reports that it is full, or that the quota of a user or directory is used up.
+/// The `errno` values with which a file system reports that it is full, or that the quota of a user or directory is used up.
 pub const DISK_FULL_ERRORS: [i32; 2] = [libc::ENOSPC, libc::EDQUOT];
 
 impl WriteError for io::Error {
@@ -320,7 +320,7 @@ impl Disk {
         }
     }
 
-    /// [`Self::retry`] for a thread that may block.
+    /// Retries a write like [`Self::retry`], but blocks the calling thread.
     pub fn retry_blocking<T, E: WriteError>(
         &self,
         needed: Amount,
@@ -336,7 +336,7 @@ impl Disk {
     }
 }
 
-/// One write's wait for space.
+/// The state of one write that is waiting for disk space.
 struct Wait<'a> {
     disk: &'a Disk,
     needed: Amount,

@@ -39,7 +39,7 @@ pub struct Engine {
     block_cache_bytes: usize,
     /// Held while blob files are collected, which changes an option.
     collecting: Mutex<()>,
-    /// The first damage that a read or a write met.
+    /// The first damage that a read or a write has encountered.
     damage: OnceLock<Damage>,
     // After the database: its directory goes once it is closed.
     directory: Directory,
@@ -162,7 +162,7 @@ impl Engine {
         self.damage.get()
     }
 
-    /// Remembers the error if it is damage.
+    /// Records `error` as the engine's first damage if it is damage, and returns it unchanged.
     pub fn note(&self, error: EngineError) -> EngineError {
         if let Some(damage) = error.damage() {
             self.damage.get_or_init(|| damage);
@@ -174,7 +174,7 @@ impl Engine {
         self.note(failed(error))
     }
 
-    /// The size of the block cache it was opened with.
+    /// Returns the size in bytes of the block cache that the database was opened with.
     pub fn block_cache_bytes(&self) -> usize {
         self.block_cache_bytes
     }
@@ -291,8 +291,8 @@ impl Engine {
         self.property(&Family::ALL, "rocksdb.live-sst-files-size")
     }
 
-    /// Bytes on disk, and an estimate of the live bytes among them, each value counted once: that is what etcd's quota
-    /// means. (`current` repeats values that history has.)
+    /// Returns the bytes on disk, and an estimate of the live bytes among them. The estimate counts each value once, as etcd's quota does,
+    /// although `current` repeats values that the history has.
     pub fn size(&self) -> (u64, u64) {
         let sum = |families: &[Family], name: &str| self.property(families, name);
         let (memory, files, live) = (
@@ -415,7 +415,7 @@ fn get(
     )))
 }
 
-/// Visits whole rows. All `options` must name the same view.
+/// Visits the rows of a key range, with references resolved to their values. All results of `options` must name the same snapshot.
 fn scan(
     engine: &Engine,
     options: impl Fn() -> ReadOptions,
@@ -434,7 +434,7 @@ fn scan(
     })
 }
 
-/// Visits rows as they are stored, references included.
+/// Visits the rows of a key range as they are stored, without resolving references.
 fn scan_stored(
     engine: &Engine,
     mut options: ReadOptions,

@@ -1,4 +1,4 @@
-//! What a request to the store can fail with: etcd's own texts and gRPC codes.
+//! The errors of requests to the store, with etcd's own texts and gRPC codes.
 //!
 //! Clients tell errors apart by these exact strings (etcd's `rpctypes`), so they are part of the interface.
 //!
@@ -84,7 +84,7 @@ pub enum Error {
     /// The member has no connection to the leader, or the leader none to a quorum: the outcome is not known.
     #[error("etcdserver: request timed out, possibly due to connection lost")]
     TimeoutConnectionLost,
-    /// This member lags behind the leader.
+    /// The request timed out because this member lags behind the leader.
     #[error("etcdserver: request timed out, waiting for the applied index took too long")]
     TimeoutApplied,
     #[error("etcdserver: the member has been permanently removed from the cluster")]

@@ -22,7 +22,7 @@ pub fn end_process(what: &str, error: &dyn Display) -> ! {
     exit(what, error, advice)
 }
 
-/// Says what failed and what an operator should do, and ends the process with status 1.
+/// Reports what failed and what an operator should do, and exits the process with status 1.
 #[allow(clippy::disallowed_methods)]
 fn exit(what: &str, error: &dyn Display, advice: &str) -> ! {
     let text = error.to_string();

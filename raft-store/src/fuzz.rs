@@ -20,7 +20,7 @@ pub struct Target {
     pub samples: fn() -> Vec<Vec<u8>>,
     /// Decodes the bytes, and returns whether they were accepted. A decoded value must survive a round trip through its encoding.
     pub decode: fn(&[u8]) -> bool,
-    /// The number of inputs in the short run.
+    /// The number of inputs that the short fuzz run in the tests feeds to this target.
     pub inputs: u64,
 }
 
@@ -47,7 +47,7 @@ impl Target {
     }
 }
 
-/// All decoders of the store.
+/// Returns the fuzz targets for all decoders of the store.
 pub fn targets() -> Vec<&'static Target> {
     let tables = [peers::TARGETS, disk::TARGETS, files::TARGETS];
     tables.into_iter().flatten().collect()

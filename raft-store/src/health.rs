@@ -58,7 +58,7 @@ impl MemberHealth {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Repair {
-    /// What was wrong, as a sentence.
+    /// A sentence that describes what was wrong with the member's data.
     pub cause: String,
     pub started_unix_seconds: u64,
     pub finished_unix_seconds: Option<u64>,

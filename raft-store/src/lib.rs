@@ -92,11 +92,11 @@ pub use store::{AutoCompaction, LongRange, ResponsePermit, Store};
 pub use types::*;
 pub use watch::Watcher;
 
-/// The name of [`ResponsePermit`] in 0.2.
+/// An alias for [`ResponsePermit`], under the name that it had in version 0.2.
 #[deprecated(note = "renamed to `ResponsePermit`")]
 pub type Room = ResponsePermit;
 
-/// The name of [`wait_for_descriptor`] in 0.2.
+/// An alias for [`wait_for_descriptor`], under the name that it had in version 0.2.
 #[deprecated(note = "renamed to `wait_for_descriptor`")]
 pub async fn place_for(stream: std::net::TcpStream) -> std::net::TcpStream {
     wait_for_descriptor(stream).await

@@ -36,9 +36,9 @@ pub const LONG_RANGE_PIECE_BYTES: usize = 256 * 1024;
 pub const MAX_COMMANDS_PER_ENTRY: usize = 1024;
 /// Most bytes of commands that share one Raft log entry (one larger command still travels alone).
 pub const MAX_BYTES_PER_ENTRY: usize = 1024 * 1024;
-/// Log entries that this member may have proposed and not yet applied.
+/// The maximum number of log entries that this member has proposed and not yet applied.
 pub const MAX_ENTRIES_IN_FLIGHT: usize = 2;
-/// Commands that may be queued for an entry; beyond it callers get `TooManyRequests`.
+/// The maximum number of commands that are queued for a log entry. Further callers get `TooManyRequests`.
 pub const MAX_QUEUED_COMMANDS: usize = 20_000;
 /// The maximum total size of the queued commands, in bytes. A single command may be larger.
 pub const MAX_QUEUED_BYTES: usize = 256 * 1024 * 1024;
@@ -53,9 +53,10 @@ pub const GATHERED_WITHIN: Duration = Duration::from_millis(1);
 pub const GATHERING_PAUSE_LOG2: u32 = 6;
 /// The longest time that a command waits for others to share its sync, whatever its caller allows.
 pub(crate) const LONGEST_DELAY: Duration = Duration::from_secs(1);
-/// The number of waiting commands at which they are proposed. Their callers hold connections and seats meanwhile.
+/// The number of delayed commands at which they are proposed without further waiting. Their callers hold connections and seats meanwhile.
 pub(crate) const DELAYED_COMMANDS: usize = 8;
-/// The number of consecutive commands that waited and stayed alone, after which none waits for [`DELAY_PAUSE`].
+/// The number of consecutive delayed commands that shared their sync with no other command, after which delays are suspended for
+/// [`DELAY_PAUSE`].
 pub(crate) const DELAYS_WITHOUT_GAIN: u32 = 3;
 pub(crate) const DELAY_PAUSE: Duration = Duration::from_secs(30);
 /// The number of commands up to which a sole voter writes its log inline, without a switch to the flusher thread.
@@ -83,9 +84,10 @@ pub(crate) const LOG_COMPRESSED_FROM_BYTES: usize = 256;
 pub(crate) const FORMAT_DELAY: Duration = Duration::from_secs(3600);
 /// The size in bytes above which the log's write buffer is freed after a large write has grown it.
 pub const LOG_BUFFER_BYTES: usize = 2 * 1024 * 1024;
-/// Decoded log entries kept in memory for apply and replication, bytes.
+/// The size of the cache of decoded log entries for apply and replication, in bytes.
 pub const LOG_CACHE_BYTES: usize = 4 * 1024 * 1024;
-/// Purged segments kept for reuse: enough to last until the next checkpoint, because a new one is first written with zeros.
+/// The number of purged log segments that are kept for reuse. It is enough to last until the next checkpoint, because a new segment must
+/// first be filled with zeros.
 pub const LOG_SPARE_SEGMENTS: usize = LOG_SEGMENTS_PER_CHECKPOINT + 1;
 /// The number of log segments after which the state is flushed, so that the log before that checkpoint may be purged.
 pub const LOG_SEGMENTS_PER_CHECKPOINT: usize = 4;
@@ -94,7 +96,7 @@ pub const LOG_SEGMENTS_KEPT: u64 = 3;
 
 /// The maximum number of learners that are not promoted automatically (etcd's `--max-learners` default).
 pub const MAX_LEARNERS: usize = 1;
-/// A member that was added as a voter becomes one when it lags by at most this many entries.
+/// The maximum lag, in log entries, at which a member that was added as a voter is promoted to vote.
 pub const PROMOTION_LAG_ENTRIES: u64 = 1_000;
 /// How long a request may wait for consensus, in addition to two election timeouts, as in etcd.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -105,26 +107,26 @@ pub const PROPOSALS_REMEMBERED: usize = 256;
 pub const PEER_HELLO_BYTES: usize = 64 * 1024;
 /// Largest message between members, bytes.
 pub const PEER_FRAME_BYTES: usize = 64 * 1024 * 1024;
-/// Calls that may be in progress on one connection between members.
+/// The maximum number of concurrent calls on one connection between members.
 pub const PEER_CALLS: usize = 1_024;
-/// Messages written to another member by one system call.
+/// The maximum number of messages that one system call writes to another member.
 pub const PEER_FRAMES_PER_WRITE: usize = 64;
-/// Buffer of a connection between members, bytes.
+/// The buffer size of a connection between members, in bytes.
 pub const PEER_BUFFER_BYTES: usize = 32 * 1024;
-/// Connections from other members at one listener.
+/// The maximum number of connections from other members at one listener.
 pub const PEER_CONNECTIONS: usize = 128;
-/// Peer TLS handshakes that may wait to be accepted.
+/// The maximum number of peer TLS handshakes that wait to be accepted.
 pub const PEER_HANDSHAKES: usize = 16;
-/// Appends that may be in progress to one member.
+/// The maximum number of append requests in flight to one member.
 pub const PEER_APPENDS: usize = 64;
 /// How long a commit notification to a follower may be delayed if no client is waiting for it. The next entries usually carry it.
 pub const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(1);
-/// An append carries entries up to this size (and at least one), bytes.
+/// The maximum size of the entries in one append request, in bytes. A request always carries at least one entry.
 pub const PEER_APPEND_BYTES: usize = 1024 * 1024;
 
-/// Events kept in memory for watchers that start slightly in the past: bytes of keys and values.
+/// The size of the in-memory buffer of recent events, for watchers that start slightly in the past, in bytes of keys and values.
 pub const WATCH_RING_BYTES: usize = 4 * 1024 * 1024;
-/// Revisions kept in memory for watchers.
+/// The maximum number of revisions in the in-memory buffer of recent events for watchers.
 pub const WATCH_RING_REVISIONS: usize = 16_384;
 /// Revisions that may wait in one watcher's queue before it falls back to reading history.
 pub const WATCH_QUEUE_REVISIONS: usize = 1_024;
@@ -141,14 +143,14 @@ pub const WATCH_CROWD: usize = 16;
 /// How long changes with many watchers are batched before the watchers are notified. Otherwise notifying them would take all the time.
 pub const WATCH_CROWD_PAUSE: Duration = Duration::from_millis(1);
 
-/// Revisions cleaned up by one background compaction step.
+/// The number of revisions that one background compaction step cleans up.
 pub const COMPACTION_STEP_REVISIONS: usize = 1_000;
 
-/// Rows cached because they were written or read recently, bytes: keys and values of live keys, and their slots.
+/// The size of the cache of recently written or read rows, in bytes. It counts the keys and values of live keys, and their slots.
 pub const KNOWN_ROWS_BYTES: usize = 8 * 1024 * 1024;
 /// The size of the largest row that the row cache keeps, in bytes.
 pub const KNOWN_ROW_BYTES: usize = 64 * 1024;
-/// The number of missed ranges that the row cache remembers, at 4 bytes each.
+/// The number of ranges that missed the row cache which it remembers, at 4 bytes each.
 pub const ASKED_RANGES: usize = 4096;
 
 /// Memory for cached RocksDB blocks, bytes.
@@ -164,18 +166,18 @@ pub const TOMBSTONES_IN_WINDOW: usize = 64;
 pub const TOMBSTONE_SHARE: f64 = 0.5;
 /// Values of at least this size are stored in blob files, bytes.
 pub(crate) const BLOB_BYTES: u64 = 32 * 1024;
-/// Blob files are rewritten once their garbage exceeds their live values by this much, bytes.
+/// The number of bytes by which the garbage in blob files must exceed their live values before the files are rewritten.
 pub(crate) const BLOB_GARBAGE_BYTES: u64 = 16 * 1024 * 1024;
 /// The amount of data removed by compactions at which the removals are flushed, in bytes.
 pub(crate) const REMOVED_BYTES_PER_FLUSH: usize = 1024 * 1024;
-/// A compaction that removes this many changes is flushed whatever their size.
+/// The number of changes removed by a compaction at which the removals are flushed, whatever their size.
 pub(crate) const REMOVED_ROWS_PER_FLUSH: usize = 128;
 /// RocksDB write buffer per column family, bytes.
 pub const WRITE_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 
 /// The size in bytes at which a snapshot block ends, after the row that exceeds it.
 pub const SNAPSHOT_BLOCK_BYTES: usize = 128 * 1024;
-/// Blocks of a snapshot that are read ahead of its receiver.
+/// The number of snapshot blocks that are read ahead of the snapshot's receiver.
 pub const SNAPSHOT_BLOCKS_AHEAD: usize = 4;
 /// How long a snapshot that a member is receiving keeps the log entries after it from being purged.
 pub const SNAPSHOT_HOLDS_LOG: Duration = Duration::from_secs(600);
@@ -186,13 +188,13 @@ pub const SCAN_READAHEAD_BYTES: usize = 512 * 1024;
 
 /// Default quota of the state, bytes (etcd's `--quota-backend-bytes` default: 2 GiB).
 pub const QUOTA_BACKEND_BYTES: u64 = 2 * 1024 * 1024 * 1024;
-/// The state is measured again after writes of this size, bytes.
+/// The number of written bytes after which the state's size is measured again for the quota.
 pub const QUOTA_MEASURE_BYTES: u64 = 4 * 1024 * 1024;
 /// Free space below which a disk is low, bytes: enough for the log and for flushes in progress.
 pub const DISK_RESERVE_BYTES: u64 = 64 * 1024 * 1024;
 /// The number of free inodes below which a disk is low.
 pub const DISK_RESERVE_INODES: u64 = 256;
-/// Space that is held for a full disk, bytes: for starts, and for the writes that free it.
+/// The disk space that is held in reserve for a full disk, in bytes. It is used for starts, and for the writes that free space.
 pub const BALLAST_BYTES: u64 = 48 * 1024 * 1024;
 /// The number of inodes that are held in reserve for a full disk.
 pub const BALLAST_INODES: u64 = 192;
@@ -212,7 +214,7 @@ pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(1000);
 pub const MAX_ROUND_TRIP: Duration = Duration::from_millis(600);
 /// The number of round trips in an election timeout. It lets TCP retransmit a lost heartbeat twice before an election begins.
 pub const ROUND_TRIPS_PER_ELECTION_TIMEOUT: u32 = 6;
-/// The round trip is the least of this many measurements, so that a busy process does not look distant.
+/// The number of measurements whose minimum counts as the round-trip time, so that a busy process does not look distant.
 pub const ROUND_TRIP_SAMPLES: usize = 3;
 /// Time between two probes of another member.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -220,7 +222,7 @@ pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 pub const PEER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How often the receiver of a long message tells the sender that it is still arriving.
 pub const PEER_PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
-/// A disk that takes longer than this for a sync of the log is hung.
+/// The duration of a log sync after which the disk counts as hung.
 pub const DISK_HUNG_AFTER: Duration = Duration::from_secs(5);
 /// The usual time between two comparisons of hashes. Each reads the whole state once.
 pub const HASH_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
@@ -235,14 +237,14 @@ pub const OLD_DATA_KEPT: usize = 3;
 /// The maximum number of linearizable reads that are queued for a read-index round. Further reads wait to enter the queue.
 pub const MAX_QUEUED_READS: usize = 16_384;
 
-/// The name of [`MAX_TXN_RESPONSE_BYTES`] in 0.2.
+/// An alias for [`MAX_TXN_RESPONSE_BYTES`], under the name that it had in version 0.2.
 #[deprecated(note = "renamed to `MAX_TXN_RESPONSE_BYTES`")]
 pub const MAX_TXN_ANSWER_BYTES: usize = MAX_TXN_RESPONSE_BYTES;
 
-/// The name of [`TXN_RESPONSES_BYTES`] in 0.2.
+/// An alias for [`TXN_RESPONSES_BYTES`], under the name that it had in version 0.2.
 #[deprecated(note = "renamed to `TXN_RESPONSES_BYTES`")]
 pub const TXN_ANSWERS_BYTES: usize = TXN_RESPONSES_BYTES;
 
-/// The name of [`PEER_HELLO_BYTES`] in 0.2.
+/// An alias for [`PEER_HELLO_BYTES`], under the name that it had in version 0.2.
 #[deprecated(note = "renamed to `PEER_HELLO_BYTES`")]
 pub const PEER_GREETING_BYTES: usize = PEER_HELLO_BYTES;

@@ -53,11 +53,11 @@ pub struct Metrics {
     pub ranges: Counter,
     pub txns: Counter,
     pub watchers: Gauge,
-    /// Watchers that read history because they are behind.
+    /// The number of watchers that have fallen behind and read from history.
     pub slow_watchers: Gauge,
     /// The number of revisions by which the slowest watcher lags.
     pub watch_lag: Gauge,
-    /// Events that wait for watchers to take them.
+    /// The number of events that are queued for watchers.
     pub pending_events: Gauge,
     pub watch_events: Counter,
     pub watch_overflows: Counter,
@@ -220,7 +220,7 @@ impl Operations {
     }
 }
 
-/// Adds metrics under one prefix.
+/// A wrapper of a registry that registers metrics under one name prefix.
 struct Prefixed<'a>(&'a mut Registry);
 
 impl Prefixed<'_> {

@@ -3,35 +3,35 @@
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Bug {
-    /// A put is answered when it is proposed.
+    /// A planted bug: a put is acknowledged when it is proposed, before it is committed.
     AcknowledgeBeforeCommit,
-    /// A linearizable read is answered from this member's local state, however stale.
+    /// A planted bug: a linearizable read is answered from this member's local state, however stale.
     StaleRead,
-    /// Some events reach no watcher.
+    /// A planted bug: some events reach no watcher.
     DropWatchEvent,
-    /// A write is made though its fence no longer holds.
+    /// A planted bug: a write is applied although its fence no longer holds.
     SkipFence,
-    /// A member keeps applied entries that the leader does not have.
+    /// A planted bug: a member keeps applied entries that the leader does not have.
     KeepDiverged,
-    /// A copy of a member takes the place of the original, which still responds.
+    /// A planted bug: a copy of a member takes the place of the original, which still responds.
     AdmitClone,
-    /// A missing log is treated as an empty log.
+    /// A planted bug: a missing log is treated as an empty log.
     TrustMissingLog,
-    /// The leader does not notice that a follower has lost entries.
+    /// A planted bug: the leader does not notice that a follower has lost entries.
     IgnoreReversion,
-    /// A response to a heartbeat counts only within the heartbeat's interval.
+    /// A planted bug: a response to a heartbeat counts only within the heartbeat's interval.
     DropLateHeartbeat,
-    /// A member votes in the middle of its repair.
+    /// A planted bug: a member votes in the middle of its repair.
     VoteDuringRepair,
-    /// A member without log and state is treated as a new member.
+    /// A planted bug: a member without log and state is treated as a new member.
     TrustEmptiedMember,
-    /// Old data that contradicts the cluster's raises no alarm.
+    /// A planted bug: old data that contradicts the cluster's raises no alarm.
     ForgetLostWrites,
-    /// A state is opened for writing though it cannot be read.
+    /// A planted bug: a state is opened for writing although it cannot be read.
     WriteUnverified,
-    /// A member whose data was rolled back is stopped for a repair, whether or not any member can repair it.
+    /// A planted bug: a member whose data was rolled back is stopped for a repair, whether or not any member can repair it.
     StopReverted,
-    /// A member with a bad block stops for a repair, although the other members have no majority.
+    /// A planted bug: a member with a bad block stops for a repair, although the other members have no majority.
     CountAbsentVoters,
     /// Plain Raft, as the simulation's baseline: nobody is verified or repaired. As in etcd, a member without its log does not run.
     NoDefences,

@@ -40,7 +40,7 @@ pub fn restart_wanted() -> bool {
     RESTART_WANTED.load(Ordering::SeqCst)
 }
 
-/// What `repair.json` says is wrong with a member's data.
+/// The kind of defect in a member's data, as `repair.json` records it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Defect {
     /// Part of the data cannot be read. Checksums keep that part from being served, so a member that nobody can repair may try to keep
@@ -100,7 +100,7 @@ fn restore_alarms(directory: &Path, pending: Option<&Path>, repairs: &mut Vec<Re
     }
 }
 
-/// Where the old data is, if `data_dir` holds only what a repair has received so far.
+/// Returns the path to which a repair has moved the old data, if `data_dir` holds only what that repair has received so far.
 pub fn moved_aside(data_dir: &DataDir) -> Option<PathBuf> {
     let marker = read_marker(data_dir).ok()??;
     marker
@@ -109,7 +109,7 @@ pub fn moved_aside(data_dir: &DataDir) -> Option<PathBuf> {
         .filter(|_| marker.member == data_dir.identity.member_id)
 }
 
-/// The repairs of one data directory. No lock is held while the disk is written: probes are answered from here.
+/// The repair records of one data directory. No lock is held while the disk is written, because probes are answered from these records.
 pub struct Repairs {
     data_dir: Arc<DataDir>,
     marker: Mutex<Option<Marker>>,

@@ -77,7 +77,7 @@ pub struct RestoreOptions {
     /// The data directory to create, which must be absent or empty.
     pub data_dir: PathBuf,
     pub name: String,
-    /// Name → peer URLs of every member of the new cluster. Each restores the same snapshot with the same values.
+    /// The peer URLs of every member of the new cluster, keyed by name. Each member must restore the same snapshot with the same values.
     pub initial_cluster: BTreeMap<String, Vec<String>>,
     pub initial_cluster_token: String,
     pub initial_advertise_peer_urls: Vec<String>,
@@ -85,7 +85,7 @@ pub struct RestoreOptions {
     pub skip_hash_check: bool,
     /// The amount that is added to the revision, so that no client has seen a newer one.
     pub bump_revision: i64,
-    /// Make the history unreadable, so that every watcher and cache starts over.
+    /// Whether to mark the history as compacted, so that every watcher and cache starts over.
     pub mark_compacted: bool,
 }
 
@@ -101,7 +101,7 @@ pub fn snapshot_status(path: &Path) -> Result<SnapshotStatus, SnapshotError> {
     })
 }
 
-/// Makes the data directory of one member of a new cluster from a snapshot file.
+/// Restores a snapshot file into the data directory of one member of a new cluster.
 pub fn restore(path: &Path, options: &RestoreOptions) -> Result<(), RestoreError> {
     build_aside(options, |aside| {
         // The file is looked through first: a damaged one leaves no trace.

@@ -131,7 +131,7 @@ impl Store {
         Self::open_with(config, Options::default())
     }
 
-    /// As [`Store::open`], with further settings.
+    /// Opens the member like [`Store::open`], with further `options`.
     #[inline(never)]
     pub fn open_with(
         config: Config,
@@ -235,10 +235,11 @@ impl Store {
         }
     }
 
-    /// The name of [`Self::txn_with_permit`] in 0.2.
+    /// An alias for [`Self::txn_with_permit`], under the name that it had in version 0.2.
     ///
     /// # Errors
-    /// As [`Self::txn`].
+    ///
+    /// Fails like [`Self::txn`].
     #[deprecated(note = "renamed to `txn_with_permit`")]
     pub async fn txn_with_room(
         &self,
@@ -267,7 +268,7 @@ impl Store {
         }
     }
 
-    /// The planted bug: responds before anything is committed.
+    /// Responds to a put before anything is committed. This is a bug that is planted on purpose, for testing the checkers.
     fn put_some_time(&self, request: PutRequest) -> PutResponse {
         let store = self.clone();
         tokio::spawn(async move { store.propose(Command::Put(request)).await });
@@ -369,7 +370,7 @@ impl Store {
         self.inner.proposals.pending()
     }
 
-    /// Watches leadership.
+    /// Returns a receiver that is updated whenever the leadership changes.
     pub fn leadership(&self) -> Receiver<Leadership> {
         self.inner.leadership.clone()
     }

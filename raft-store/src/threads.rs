@@ -56,7 +56,7 @@ pub fn simulated_write() -> io::Result<()> {
     }
 }
 
-/// The free bytes and inodes of a simulated disk; none for a real one.
+/// Returns the free space of the simulated disk, which counts for both bytes and inodes, or `None` outside a simulation.
 pub fn simulated_free_space() -> Option<u64> {
     simulated().then(|| if FULL.get() { 0 } else { u64::MAX })
 }

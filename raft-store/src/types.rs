@@ -44,7 +44,7 @@ pub enum RangeEnd {
 }
 
 impl KeyRange {
-    /// Exactly one key.
+    /// Returns the range that holds exactly one key.
     pub fn single(key: impl Into<Bytes>) -> Self {
         Self {
             key: key.into(),
@@ -82,7 +82,7 @@ impl KeyRange {
         }
     }
 
-    /// Every key.
+    /// Returns the range that holds every key.
     pub fn all() -> Self {
         Self {
             key: Bytes::from_static(b"\0"),
@@ -90,7 +90,7 @@ impl KeyRange {
         }
     }
 
-    /// From etcd's `key` and `range_end`: empty end = single key, `"\0"` = everything from `key` on.
+    /// Converts etcd's `key` and `range_end` to a range. An empty end means a single key, and `"\0"` means every key from `key` on.
     pub fn from_etcd(key: Bytes, range_end: Bytes) -> Self {
         let end = match range_end.as_ref() {
             b"" => RangeEnd::Single,
@@ -134,11 +134,11 @@ pub struct RangeRequest {
     pub range: KeyRange,
     /// Most keys to return, 0 = no limit.
     pub limit: i64,
-    /// Read the state as of this revision; 0 or less = newest.
+    /// The revision at which to read the keys; 0 or less means the newest.
     pub revision: i64,
     pub sort_target: SortTarget,
     pub sort_order: SortOrder,
-    /// Read this member's state without asking the leader; ignored inside a transaction.
+    /// Whether to read this member's local state without asking the leader. It is ignored inside a transaction.
     pub serializable: bool,
     pub keys_only: bool,
     pub count_only: bool,
@@ -155,7 +155,7 @@ pub struct RangeResponse {
     pub kvs: Vec<KeyValue>,
     /// Whether `limit` cut the response short.
     pub more: bool,
-    /// Keys in the range, whatever the limit and filters.
+    /// The total number of keys in the range, regardless of the limit and filters.
     pub count: i64,
 }
 
@@ -165,11 +165,11 @@ pub struct PutRequest {
     pub value: Bytes,
     /// The lease to attach the key to. 0 means no lease, and detaches the key from its current lease.
     pub lease: i64,
-    /// Return the key's previous state.
+    /// Whether to return the key's previous state.
     pub prev_kv: bool,
-    /// Keep the current value; the key must exist and `value` be empty.
+    /// Whether to keep the key's current value. The key must then exist, and `value` must be empty.
     pub ignore_value: bool,
-    /// Keep the current lease; the key must exist and `lease` be 0.
+    /// Whether to keep the key's current lease. The key must then exist, and `lease` must be 0.
     pub ignore_lease: bool,
 }
 
@@ -182,7 +182,7 @@ pub struct PutResponse {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeleteRangeRequest {
     pub range: KeyRange,
-    /// Return the deleted keys.
+    /// Whether to return the deleted keys and their values.
     pub prev_kv: bool,
 }
 
@@ -201,7 +201,7 @@ pub enum CompareOp {
     NotEqual,
 }
 
-/// What a comparison looks at, with the value it is compared to.
+/// The field of a key that a comparison tests, with the value to compare it to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CompareTarget {
     Version(i64),
@@ -228,7 +228,7 @@ pub enum RequestOp {
     Txn(TxnRequest),
 }
 
-/// If all of `compare` hold on the state before the transaction, run `success`, else `failure`.
+/// A transaction: it runs `success` if all of `compare` hold on the state before the transaction, and `failure` otherwise.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TxnRequest {
     pub compare: Vec<Compare>,
@@ -254,7 +254,8 @@ pub struct TxnResponse {
     pub responses: Vec<ResponseOp>,
 }
 
-/// A condition on who writes, checked as part of the write; a write whose fence no longer holds has no effect.
+/// A fencing condition on the writer's leadership, which is checked atomically with the write. A write whose fence no longer holds has no
+/// effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fence(pub(crate) FenceKind);
 
@@ -267,7 +268,7 @@ pub(crate) enum FenceKind {
 }
 
 impl Fence {
-    /// Holds while Raft leadership of `term` lasts (see [`Leadership`]).
+    /// Returns a fence that holds while the Raft leadership of `term` lasts (see [`Leadership`]).
     pub fn term(term: u64) -> Self {
         Self(FenceKind::Term(term))
     }
@@ -281,7 +282,7 @@ impl Fence {
     }
 }
 
-/// Who leads, as this member sees it.
+/// The cluster's current leadership, as this member sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     pub term: u64,
@@ -332,7 +333,7 @@ pub struct LeaseTimeToLiveResponse {
     /// Remaining seconds; -1 if the lease does not exist.
     pub ttl: i64,
     pub granted_ttl: i64,
-    /// Attached keys, in order, if asked for.
+    /// The keys that are attached to the lease, in order, if the request asked for them.
     pub keys: Vec<Bytes>,
 }
 
@@ -357,7 +358,7 @@ pub struct Event {
     /// The key-value pair before the change. It is absent for a create and when it has been compacted, and may be present even if the
     /// watcher did not request it.
     pub prev_kv: Option<KeyValue>,
-    /// Cache for a front's encoding of this event (without `prev_kv`), filled by the first that needs it.
+    /// A cache for the API layer's encoding of this event (without `prev_kv`), which the first watcher that needs it fills.
     pub encoded: OnceLock<Bytes>,
 }
 
@@ -368,17 +369,17 @@ impl Event {
     }
 }
 
-/// What to watch.
+/// A request to watch a range of keys.
 #[derive(Clone, Debug, Default)]
 pub struct WatchRequest {
     pub range: KeyRange,
     /// First revision to deliver; 0 = from now on (the current revision + 1); may be in the future.
     pub start_revision: i64,
-    /// Fill in `prev_kv` also for events read from history.
+    /// Whether to fill in `prev_kv` also for events that are read from history.
     pub prev_kv: bool,
-    /// Drop put events.
+    /// Whether to filter out put events.
     pub no_put: bool,
-    /// Drop delete events.
+    /// Whether to filter out delete events.
     pub no_delete: bool,
     /// Whether to also return batches without events when the revision has advanced without an event for this watcher.
     pub progress: bool,
@@ -387,9 +388,9 @@ pub struct WatchRequest {
 /// A batch of watch events. It holds whole revisions in order, and each revision is delivered exactly once.
 #[derive(Clone, Debug, Default)]
 pub struct WatchBatch {
-    /// Everything up to and including this revision has been delivered with this batch.
+    /// The revision up to and including which all events have been delivered, counting this batch.
     pub revision: i64,
-    /// Ordered by revision, then by order within the transaction. Never only a part of a revision.
+    /// The batch's events, ordered by revision and then by their order within the transaction. They always cover whole revisions.
     pub events: Vec<std::sync::Arc<Event>>,
 }
 
@@ -402,7 +403,7 @@ pub struct HashKvResponse {
     pub hash_revision: i64,
 }
 
-/// What is wrong with a member. The numbers are etcd's.
+/// The kind of an alarm, which says what is wrong with a member. The numbers are etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AlarmKind {
     /// The member's quota or disk is used up, so writes that need space are rejected.
@@ -427,22 +428,22 @@ pub struct Alarm {
     pub kind: AlarmKind,
 }
 
-/// The alarms that an alarm request concerned.
+/// The response to an alarm request, with the alarms that it listed, activated or deactivated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AlarmResponse {
     pub revision: i64,
     pub alarms: Vec<Alarm>,
 }
 
-/// What is in a snapshot file.
+/// A summary of a snapshot file's content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotStatus {
     /// A hash over all rows of the snapshot.
     pub hash: u32,
     pub revision: i64,
-    /// Versions of keys in the history.
+    /// The number of key versions in the snapshot's history.
     pub total_key: u64,
-    /// Bytes of the file.
+    /// The size of the snapshot file, in bytes.
     pub total_size: u64,
     /// The id of the cluster that the snapshot was taken of.
     pub cluster_id: u64,
@@ -458,7 +459,7 @@ pub struct Member {
     pub is_learner: bool,
 }
 
-/// This member at a glance.
+/// A summary of this member's status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     pub cluster_id: u64,

@@ -1,4 +1,5 @@
-//! Describes clap's flags to the crate `flag-sources`, which turns files and the words of k3s and etcd into them.
+//! Describes clap's flags to the crate `flag-sources`, which translates configuration files and the settings of k3s and etcd into those
+//! flags.
 
 use std::any::TypeId;
 use std::path::PathBuf;
@@ -10,7 +11,7 @@ pub fn describe(command: &Command) -> Flags {
     Flags(command.get_arguments().filter_map(flag).collect())
 }
 
-/// None for a positional argument.
+/// Describes a clap argument as a [`Flag`], or returns `None` for a positional argument.
 fn flag(argument: &Arg) -> Option<Flag> {
     let takes = if !argument.get_action().takes_values() {
         Takes::Nothing

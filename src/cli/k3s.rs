@@ -1,6 +1,6 @@
-//! Describes a role's flags to the translation of k3s' words.
+//! Describes a role's flags to the translator of k3s' settings.
 //!
-//! Finds all invalid values of a line at once. clap and the kubelet's settings each stop at their first.
+//! It also finds all invalid values of a command line at once, whereas clap and the kubelet's settings each stop at their first.
 
 #[cfg(test)]
 mod frequent;
@@ -26,7 +26,7 @@ const RANGES: [&str; 5] = [
     "service-node-port-range",
 ];
 
-/// Describes `xebec server`, `agent` or `witness` to the translation of k3s' words.
+/// Describes the flags of `xebec server`, `agent` or `witness` to the translator of k3s' settings.
 pub fn role(name: &str) -> Role {
     let command = subcommand(name);
     Role {
@@ -36,7 +36,7 @@ pub fn role(name: &str) -> Role {
     }
 }
 
-/// One sentence for each `--flag=value` whose value is invalid.
+/// Returns an error sentence for each `--flag=value` in `line` whose value is invalid.
 fn invalid(command: &Command, line: &Line) -> Vec<String> {
     let flags = describe(command);
     let problem = |argument: &str| {

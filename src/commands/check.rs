@@ -1,4 +1,4 @@
-//! `xebec check`: gives the preflight checks the flags of a role, and what a start would say of them.
+//! `xebec check`: passes a role's flags to the preflight checks, together with the errors that a start would report about them.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -74,7 +74,7 @@ fn addons(role: &Role) -> Option<Vec<PreflightFailure>> {
     })))
 }
 
-/// Flag, address and port of each TCP listener.
+/// Returns the flag, address and port of each TCP listener that the role opens.
 fn listeners(role: &Role) -> Vec<Listener> {
     let any = IpAddr::from(Ipv4Addr::UNSPECIFIED);
     let mut ports = Vec::new();

@@ -1,4 +1,4 @@
-//! A connection to one member of etcd or of a store, by etcdctl's flags.
+//! A client connection to one member of etcd or of a Xebec store, configured by etcdctl's flags.
 
 use anyhow::{Context, Result, bail, ensure};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};

@@ -20,7 +20,8 @@ pub struct LocalMaster {
 }
 
 impl LocalMaster {
-    /// The master in the directory that is named, or else the installed one, or else the one in the default directory.
+    /// Finds the local master: the one in the `named` data directory, or else the installed service, or else the one in the default
+    /// directory.
     pub fn find(named: Option<&Path>) -> Result<Self> {
         let installed = match installed() {
             // Another master's configuration is no reason to fail.
@@ -53,7 +54,7 @@ impl LocalMaster {
         }
     }
 
-    /// The bucket that a command's flags name, or else that of the service.
+    /// Returns the S3 bucket that the command's flags name, or else the one that the installed service uses.
     pub fn bucket(&self, given: &S3Args) -> Result<Option<Bucket>> {
         let installed = self.installed.as_ref().map(|args| &args.snapshots.s3);
         let installed = installed.filter(|s3| s3.etcd_s3 && !given.names_storage());
@@ -61,7 +62,7 @@ impl LocalMaster {
         args.map(S3Args::bucket).transpose()
     }
 
-    /// The continuous backup that a command's flags name, or else that of the service.
+    /// Returns the continuous backup that the command's flags name, or else the one that the installed service uses.
     pub fn archive(&self, folder: Option<PathBuf>, s3: &S3Args) -> Result<Option<Archive>> {
         let installed = self.installed.as_ref().filter(|_| !s3.is_given());
         let installed =

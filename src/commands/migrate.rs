@@ -1,4 +1,4 @@
-//! `xebec migrate`: has a machine's plan made, and carries it out with `xebec install`.
+//! `xebec migrate`: creates the migration plan for this machine, and applies it with `xebec install`.
 
 use anyhow::{Context, Result};
 use cluster_import::migrate::{self, MachineState, Options, OwnFlags, Part};

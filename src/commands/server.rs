@@ -59,7 +59,8 @@ struct ResolvedConfig {
 /// The reason why a running master stops without an error.
 enum End {
     Signal,
-    /// Its address or the cluster's features have changed. Both are in too many places to change while it runs.
+    /// The master must restart, because its address or the cluster's features have changed. Both are used in too many places to change
+    /// while it runs.
     Restart,
 }
 
@@ -137,7 +138,7 @@ fn load_under_current_features(args: &ServerArgs) -> Result<(Security, Option<ba
     Ok((Security::load(args)?, args.snapshots.bucket()?))
 }
 
-/// Does for `xebec check` the validation that a start does once it knows its address.
+/// Validates the master's addresses for `xebec check`, as a start does once it knows its address.
 pub(super) fn check_addresses(args: &ServerArgs) -> Result<()> {
     let settings = args.expected_settings()?;
     let Some(own) = address::fixed(args).or_else(|| args.address_search().find()) else {
@@ -242,7 +243,7 @@ struct Opened {
     settings: ClusterSettings,
 }
 
-/// Joins where the flags ask for it, and opens this master's member of the store.
+/// Joins the cluster if the flags request that, and opens this master's member of the store.
 async fn open(args: &ServerArgs, resolved: &ResolvedConfig, server: &Path) -> Result<Opened> {
     let member = masters::Member {
         name: &resolved.node_name,
@@ -370,7 +371,7 @@ fn start_backups(tasks: backups::Tasks, lifetime: &Lifetime) -> BoxFuture<'stati
     tasks.flush
 }
 
-/// etcd's API over the store, served unless its port is 0.
+/// Creates etcd's API over the store, and serves it unless its port is 0.
 async fn etcd_front(
     args: &ServerArgs,
     resolved: &ResolvedConfig,

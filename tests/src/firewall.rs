@@ -40,7 +40,7 @@ impl Ufw {
     }
 }
 
-/// A block of the manual's firewall commands as one line, with this network in place of the example's.
+/// Returns a block of the manual's firewall commands as one shell line, with this network's range in place of the example's.
 pub fn firewall_commands(
     network: &Network,
     page: &str,

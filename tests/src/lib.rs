@@ -1,6 +1,6 @@
-//! What whole-system tests share: all of the testbed, and the clients, servers and manifests of several subjects.
+//! Shared code of the whole-system tests: all of the testbed, and the clients, servers and manifests that tests of several subjects use.
 //!
-//! Knows the binary and public APIs only.
+//! It knows only the binary and public APIs.
 
 mod certificates;
 mod firewall;

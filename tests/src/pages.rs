@@ -22,7 +22,7 @@ const WITNESS: [(&str, &str); 2] = [
     ("docs/ha.md", "Remove or replace the witness"),
 ];
 
-/// The blocks of a page, by the heading that they stand under.
+/// Returns the `sh` blocks of a page of the manual, each with the heading that it is under.
 fn blocks(page: &str) -> Result<Vec<(String, Vec<String>)>> {
     let text = std::fs::read_to_string(repository().join(page))?;
     let (mut heading, mut found, mut inside) = (String::new(), Vec::new(), false);
@@ -49,7 +49,7 @@ pub fn bare(line: &str) -> String {
     line.split(" # ").next().unwrap_or(line).trim().to_owned()
 }
 
-/// The block of that number under a heading.
+/// Returns the commands of the `sh` block with index `number` under a heading of a page.
 pub fn block(page: &str, heading: &str, number: usize) -> Result<Vec<String>> {
     let all = blocks(page)?;
     let mut under = all.into_iter().filter(|(found, _)| found == heading);

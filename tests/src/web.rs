@@ -1,4 +1,4 @@
-//! A web server on every node and a Service in front: whether pods of all nodes reach each other.
+//! A connectivity check: it deploys a web server on every node with a Service in front, and checks that pods of all nodes reach each other.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use testbed::{Kubectl, contains, eventually};
 /// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// A web server on every node, and a Service in front.
+/// The manifest of a web server on every node, with a Service in front.
 pub const WEB: &str = r#"
 apiVersion: apps/v1
 kind: DaemonSet

@@ -1,5 +1,5 @@
-//! A WebSocket client that shows each message as it came, in the protocol that is asked for: what browsers and the libraries of
-//! Python and JavaScript see.
+//! A WebSocket client that returns each message unchanged, in the requested protocol. It sees what browsers and the Python and JavaScript
+//! libraries see.
 
 use anyhow::{Context, Result, ensure};
 use base64::Engine;

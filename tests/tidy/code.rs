@@ -37,7 +37,7 @@ const UPSTREAM_TEXTS: &[&str] = &[
 const CALLED_BY_TESTS: &[&str] = &["add_tunnel", "ca_der", "create_subresource", "object_count"];
 
 #[test]
-fn files_are_small() {
+fn no_source_file_exceeds_the_line_limit() {
     report(files(&[".rs"]).into_iter().filter_map(|file| {
         let lines = file.text.lines().count();
         (lines > MAX_LINES).then(|| format!("{}: {lines} lines, at most {MAX_LINES}", file.path))
@@ -59,7 +59,7 @@ fn no_module_is_in_a_mod_rs_file() {
 }
 
 #[test]
-fn a_bool_is_tested_with_if() {
+fn source_code_tests_a_bool_with_if_instead_of_match() {
     let mut findings = Vec::new();
     for file in files(&[".rs"]) {
         for (number, line) in file.lines() {
@@ -72,7 +72,8 @@ fn a_bool_is_tested_with_if() {
     report(findings);
 }
 
-/// Each additional test program would be linked separately, and would run outside the sandbox of `.config/nextest.toml`.
+/// Checks that all whole-system tests are in one program. Each additional program would be linked separately, and would run outside the
+/// sandbox of `.config/nextest.toml`.
 #[test]
 fn one_program_holds_the_whole_system_tests() {
     let all = files(&[".rs"]).into_iter();
@@ -83,7 +84,7 @@ fn one_program_holds_the_whole_system_tests() {
 }
 
 #[test]
-fn errors_are_typed() {
+fn product_code_uses_typed_errors_instead_of_strings() {
     let mut findings = Vec::new();
     for file in files(&[".rs"]) {
         if UPSTREAM_TEXTS
@@ -101,7 +102,7 @@ fn errors_are_typed() {
     report(findings);
 }
 
-/// The second argument of each `Result<_, _>` in the line.
+/// Returns the error type of each `Result<_, _>` in the line.
 fn error_types(line: &str) -> impl Iterator<Item = &str> {
     line.match_indices("Result<").filter_map(|(at, found)| {
         let arguments = &line[at + found.len()..];
@@ -164,7 +165,8 @@ fn public_functions_have_a_caller() {
     report(findings);
 }
 
-/// Otherwise a new version of Kubernetes would need a search through all crates. Comments and tests may name a version.
+/// Checks that only the crate `features` holds the number of a Kubernetes version, so that a new version needs no search through all
+/// crates. Comments and tests may name a version.
 #[test]
 fn only_the_crate_features_holds_the_number_of_a_kubernetes_version() {
     const EXEMPT: [&str; 5] = [

@@ -156,7 +156,7 @@ fn transitive<'a>(of: &'a Crate, crates: &'a BTreeMap<String, Crate>) -> BTreeSe
 }
 
 #[test]
-fn crates_depend_only_on_what_they_may() {
+fn no_crate_has_a_forbidden_dependency() {
     let crates = crates();
     let mut findings = Vec::new();
     for (folder, ..) in FORBIDDEN.iter().chain(FORBIDDEN_DIRECTLY) {
@@ -186,7 +186,8 @@ fn crates_depend_only_on_what_they_may() {
     report(findings);
 }
 
-/// The layers are the rows of the table in the header of `lib.rs`, lowest first.
+/// Checks that the API server's modules import only lower layers. The layers are the rows of the table in the header of `lib.rs`, lowest
+/// first.
 #[test]
 fn the_api_server_imports_only_lower_layers() {
     let mut sources = files(&[".rs"]);

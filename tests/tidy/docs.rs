@@ -68,7 +68,7 @@ fn source_files_that_the_docs_name_exist() {
 }
 
 #[test]
-fn the_architecture_names_every_part() {
+fn architecture_document_names_every_product_crate() {
     let map = std::fs::read_to_string(root().join("ARCHITECTURE.md")).expect("ARCHITECTURE.md");
     let manifests = files(&["Cargo.toml"]).into_iter();
     let folders = manifests.map(|file| file.path.replace("Cargo.toml", ""));

@@ -20,7 +20,7 @@ impl File {
         (1..).zip(self.text.lines())
     }
 
-    /// The lines before the file's module of tests; none if the file holds only tests.
+    /// Returns the file's numbered lines before its test module. A file that holds only tests has none.
     fn product_lines(&self) -> impl Iterator<Item = (usize, &str)> {
         let mut parts = self.path.split(['/', '_', '.', '-']);
         let is_product = !parts.any(|part| ["tests", "testing", "examples"].contains(&part));

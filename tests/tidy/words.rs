@@ -2,7 +2,7 @@
 
 use crate::{files, report};
 
-/// Words that stay out of names, comments, messages and docs, and what to write instead.
+/// The words that are banned from names, comments, messages and docs, each with what to write instead.
 const WORDS: &[(&[&str], &str)] = &[
     (&["anew"], "again"),
     (&["mend", "mends", "mended"], "fix"),

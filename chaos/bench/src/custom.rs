@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objects_of_both_kinds_have_one_size() {
+    fn custom_resources_and_config_maps_have_the_same_size() {
         let [custom, built_in] =
             [THINGS, CONFIG_MAPS].map(|kind| (kind.object)("b1").to_string().len());
         assert!(custom.abs_diff(built_in) < 25, "{custom} and {built_in}");

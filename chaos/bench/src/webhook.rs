@@ -18,7 +18,7 @@ pub(super) const LABEL: &str = "bench";
 /// The label value of objects that match the webhook.
 const MATCHED: &str = "asked";
 
-/// Runs the benchmark, and returns the results without and with the policies.
+/// Runs the benchmark, and returns the results without and with the webhook.
 pub async fn run(setting: &Setting) -> Result<[Row; 2]> {
     let server = WebhookServer::start().await?;
     let connection = &setting.connections[0];

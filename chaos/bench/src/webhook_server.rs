@@ -27,7 +27,7 @@ pub const MUTATE: &str = "mutate";
 const PATCH: &str =
     r#"[{"op":"add","path":"/metadata/annotations","value":{"example.com/admitted":"true"}}]"#;
 
-/// The server accepts connections until this is dropped.
+/// A running admission webhook server, which accepts connections until this value is dropped.
 pub struct WebhookServer {
     port: u16,
     ca_bundle: String,

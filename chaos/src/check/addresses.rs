@@ -1,4 +1,5 @@
-//! Announced addresses: no two machines respond for one for longer than `docs/load-balancers.md` states, and one does at the end.
+//! Checks announced IP addresses: no two machines respond for the same address for longer than `docs/load-balancers.md` states, and some
+//! machine responds for it at the end of the run.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

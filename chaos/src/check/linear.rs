@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_are_written_together() {
+    fn read_of_a_half_written_pair_is_a_violation() {
         let check = |story: &Story, want: &str| expect(&check(&story.history), want);
         let start = || {
             let story = Story::of(crate::history::Space::Pair);

@@ -1,4 +1,4 @@
-//! Partial failures: the healthy part of the cluster keeps serving.
+//! Checks that the healthy part of the cluster keeps serving during a partial failure.
 
 use std::time::Duration;
 

@@ -19,7 +19,7 @@ impl<'a> States<'a> {
         Self { versions }
     }
 
-    /// The key as of `revision`.
+    /// Returns the key's state at `revision`, or `None` if it did not exist then.
     pub fn at(&self, key: Key, revision: i64) -> Option<&'a Seen> {
         let versions = self.versions.get(&key)?;
         versions.range(..=revision).next_back()?.1.as_ref().copied()

@@ -79,7 +79,7 @@ impl Cluster {
         namespace.map_or_else(Vec::new, |path| processes::in_namespace(&path))
     }
 
-    /// The node loses power: every process ends, and what was not synced to its disk is lost.
+    /// Simulates a power loss of the node: every process ends, and what was not synced to its disk is lost.
     pub async fn cut_power(&mut self, number: usize) -> Result<()> {
         // First, so that it cannot tell the masters of a disk that fails.
         self.agents[number].kill().await?;

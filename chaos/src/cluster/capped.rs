@@ -62,7 +62,7 @@ impl Cluster {
         node.start(command)
     }
 
-    /// `xebec ctr`, for the node's containerd.
+    /// Builds an `xebec ctr` command that connects to the node's containerd.
     pub fn ctr(&self, node: &Member) -> tokio::process::Command {
         let mut command = tokio::process::Command::new(&self.setting.program);
         command.args(["ctr", "--data-dir"]).arg(node.data());

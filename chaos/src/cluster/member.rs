@@ -47,12 +47,12 @@ impl Member {
         })
     }
 
-    /// The disk of its data, which is mounted only where a fault needs it.
+    /// Returns the disk for the member's data, which is mounted only where a fault needs it.
     pub fn disk(&self) -> Disk {
         Disk::of(&self.folder)
     }
 
-    /// The controls of its fsync and its clock.
+    /// Returns the controls of the preloaded library that manipulates the member's fsync and clock.
     pub fn preload(&self) -> Preload {
         Preload::of(&self.folder)
     }
@@ -69,7 +69,7 @@ impl Member {
         Ok(())
     }
 
-    /// Does nothing if it has ended, or was killed by another fault.
+    /// Sends a signal to the member's process. Does nothing if the process has exited, or was killed by another fault.
     pub fn signal(&self, signal: Signal) -> Result<()> {
         self.process.iter().try_for_each(|one| one.send(signal))
     }

@@ -1,4 +1,4 @@
-//! The hosts of a cluster by their numbers, and the addresses that move between them.
+//! The network of a test cluster: its numbered hosts, and the virtual IP addresses that move between them.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -6,19 +6,20 @@ use std::path::Path;
 use anyhow::Result;
 use testbed::{Host, sandbox};
 
-/// The last bytes of addresses.
+/// The last byte of the first host's IP address. The next two constants are also last bytes of addresses.
 const FIRST_HOST: u8 = 10;
 const API_VIP: u8 = 5;
 const POOL_ADDRESS: u8 = 6;
 
 pub struct Network {
-    /// They are removed before their network.
+    /// The network's hosts. This field comes first, so that the hosts are removed before their network.
     pub hosts: Vec<Host>,
     lan: testbed::Network,
 }
 
 impl Network {
-    /// The hosts are namespaces if this process may make them, and else addresses of loopback.
+    /// Creates a network with `hosts` hosts. They are network namespaces if this process may create them and `loopback` is false, and
+    /// otherwise loopback addresses.
     pub fn new(hosts: usize, loopback: bool) -> Result<Self> {
         let lan = if loopback || !sandbox::is_root() {
             testbed::Network::loopback()

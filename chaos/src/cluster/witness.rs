@@ -7,7 +7,7 @@ use anyhow::Result;
 use super::{API_PORT, Cluster};
 
 impl Cluster {
-    /// The members that clients can call.
+    /// Returns the indexes of the members that serve clients, which are all but the witness.
     pub fn serving(&self) -> Range<usize> {
         0..self.members.len() - usize::from(self.setting.witness)
     }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::cluster::Api;
 
 const LIMIT: Duration = Duration::from_secs(10);
-/// Label and taint that keep these nodes and their pods apart from real ones.
+/// The label and taint key that keeps the fake nodes and their pods apart from real ones.
 const FAKE: &str = "fake";
 
 pub async fn make(api: &mut Api, name: &str) -> Result<()> {

@@ -1,4 +1,4 @@
-//! Which packets each host loses under a fault of the links. Pure.
+//! Computes which packets each host drops during a network fault. It does no I/O.
 
 use std::net::Ipv4Addr;
 

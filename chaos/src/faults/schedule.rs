@@ -1,4 +1,5 @@
-//! From a seed to a schedule: which faults, on whom, when and for how long. Pure: the same seed, the same schedule.
+//! Derives a fault schedule from a seed: which faults are injected, on which targets, when and for how long. The same seed always gives the
+//! same schedule.
 
 use std::time::Duration;
 

@@ -137,7 +137,7 @@ impl Expected {
     }
 }
 
-/// A master's `/readyz` or an agent's `/healthz`; none if it does not answer.
+/// Returns the response of a master's `/readyz` or an agent's `/healthz`, or `None` if the host does not respond.
 async fn health(cluster: &Cluster, host: usize) -> Option<String> {
     let url = if host < cluster.members.len() {
         format!(

@@ -1,4 +1,4 @@
-//! The fault after which only the witness has all acknowledged writes.
+//! Injects a fault after which only the witness member has all acknowledged writes.
 
 use anyhow::{Context, Result, ensure};
 use testbed::until;

@@ -1,4 +1,4 @@
-//! Copies of a data directory, and the faults that are done to one of its files.
+//! Copies a data directory, and injects faults into single files of it.
 
 use std::fs;
 use std::path::{Path, PathBuf};

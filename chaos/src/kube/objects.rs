@@ -1,4 +1,5 @@
-//! Registers as objects: ConfigMaps that are created, read, replaced and replaced if unchanged.
+//! The register workload on the Kubernetes API. Each register is a ConfigMap that clients create, read, and replace with or without a
+//! resourceVersion precondition.
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -14,7 +14,7 @@ const SILENCE: Duration = Duration::from_secs(4);
 /// The mean number of events after which a watcher switches masters without a failure.
 const LEAVE_EVERY: u64 = 400;
 
-/// Watches until the last revision has come.
+/// Runs one watcher, which records its events until it has seen the last revision of the run.
 pub async fn run(mut masters: Masters, number: u32) {
     let mut next = 1;
     loop {

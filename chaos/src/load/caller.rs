@@ -11,7 +11,7 @@ use super::{Shared, wire};
 use crate::cluster::connect;
 use crate::history::{Call, Condition, Key, Operation, Outcome, Seen, Transaction, Value};
 
-/// A call without a response is given up after this.
+/// The timeout of one call to the store.
 const CALL_LIMIT: Duration = Duration::from_secs(4);
 /// The delay before trying the next member when a member is unreachable.
 const RETRY: Duration = Duration::from_millis(50);
@@ -46,7 +46,7 @@ impl Caller {
         self.shared.value()
     }
 
-    /// A connection to some member; none if the run ends first.
+    /// Returns a connection to any reachable member, or `None` if the run ends first.
     async fn client(&mut self) -> Option<Client> {
         if self.random.below(MOVE_EVERY) == 0 {
             self.leave();

@@ -21,10 +21,10 @@ const RETRY: Duration = Duration::from_millis(100);
 const LEAVE_EVERY: u64 = 2000;
 /// The maximum number of revisions that a watcher goes back when it resumes.
 const MAX_REWIND: u64 = 500;
-/// How long a watch may take to begin.
+/// The timeout for opening a watch.
 const OPEN_LIMIT: Duration = Duration::from_secs(5);
 
-/// Watches until the last revision has come.
+/// Runs one watcher, which records its events until it has seen the last revision of the run.
 pub async fn run(shared: Rc<Shared>, number: u32, mut random: Random) {
     let mut member = random.index(shared.urls.len());
     let mut next = 1;
@@ -138,7 +138,7 @@ fn note_gone(shared: &Shared, event: &Event, at: u64) {
     }
 }
 
-/// A watch of all keys that begin with `prefix`.
+/// Opens a watch on all keys that begin with `prefix`.
 pub async fn open(url: &str, prefix: &str, start_revision: i64, prev_kv: bool) -> Result<Stream> {
     let mut end = prefix.as_bytes().to_vec();
     *end.last_mut().context("an empty prefix")? += 1;

@@ -1,4 +1,4 @@
-//! The masters' hashes at one revision, as `etcdctl endpoint hashkv` asks for them.
+//! Compares the masters' datastore hashes at one revision, which it requests as `etcdctl endpoint hashkv` does.
 
 use anyhow::{Context, Result, ensure};
 use bench::{Connection, Kubeconfig, frame};

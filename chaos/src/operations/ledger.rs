@@ -1,10 +1,10 @@
-//! Which numbered writes must exist, and which a restore must have removed. Pure.
+//! Tracks which numbered writes must exist, and which ones a restore must have removed. It does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
 
-/// The writes of one client that sends one at a time.
+/// The record of which writes must exist and which must not, for one client that sends one write at a time.
 #[derive(Clone, Default)]
 pub struct Ledger {
     /// For each write whose state is known, whether it must exist or must be absent.

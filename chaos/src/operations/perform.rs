@@ -1,4 +1,4 @@
-//! The commands of each procedure, as the manual gives them for machines without the service.
+//! Runs the commands of each operational procedure, as the manual gives them for machines on which Xebec is not installed as a service.
 
 use anyhow::{Context, Result, ensure};
 use bench::Kubeconfig;

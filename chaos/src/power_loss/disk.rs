@@ -20,7 +20,7 @@ use super::record::{Name, Record};
 /// The sector size. Each sector reaches the disk atomically, but sectors do so in any order.
 const SECTOR: usize = 512;
 
-/// Which of the changes that were not synced are on the disk.
+/// The choice of which unsynced changes survive a simulated power loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kept {
     None,

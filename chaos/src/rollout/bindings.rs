@@ -1,4 +1,4 @@
-//! Which nodes each pod was seen bound to, from watches that move to another master when one ends.
+//! Records the nodes that each pod was seen bound to. When a watch ends, it is restarted on another master.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

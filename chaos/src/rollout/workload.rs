@@ -63,7 +63,7 @@ pub async fn create(api: &mut Api, starts: &Path, replicas: usize) -> Result<()>
     Ok(())
 }
 
-/// A pod that is there only to be bound.
+/// Builds a pod whose only purpose is to be bound to a node by the scheduler.
 pub fn pod(name: &str) -> Json {
     json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},

@@ -137,7 +137,7 @@ async fn await_leases(url: &str) -> Result<()> {
     Ok(())
 }
 
-/// The member's hash and history at the revision.
+/// Fetches a member's hash and history up to the revision `last`.
 async fn told(url: &str, last: i64) -> Result<((u32, i64), Vec<Event>)> {
     let request = pb::HashKvRequest { revision: last };
     let hash: pb::HashKvResponse = ask(url, "Maintenance/HashKV", &request).await?;

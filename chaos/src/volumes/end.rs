@@ -1,4 +1,4 @@
-//! The end of a run: everything runs again, and once it is deleted nothing is left.
+//! The final checks of the volume workload: all pods run again, and nothing is left once they are deleted.
 
 use std::path::Path;
 use std::time::Duration;

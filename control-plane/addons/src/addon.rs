@@ -26,7 +26,7 @@ pub struct Addon {
     pub withdrawn: bool,
     /// Objects that may have been applied, and were not pruned since.
     pub inventory: BTreeSet<ObjectId>,
-    /// Objects that have left the inventory, and that only an administrator deletes.
+    /// The objects that have left the inventory but are not pruned. Only an administrator deletes them.
     pub held: BTreeSet<(ObjectId, Reason)>,
     /// The objects that a master saw being removed from the file, until the leader has pruned them.
     pub removed: BTreeSet<ObjectId>,
@@ -51,7 +51,7 @@ pub struct Source {
     skipped: bool,
 }
 
-/// The master whose folder is recorded.
+/// The identity of the master whose manifests folder is being recorded.
 pub struct Observer<'a> {
     pub master: &'a str,
     pub folder: &'a str,

@@ -16,9 +16,9 @@ use crate::objects::FIELD_MANAGER;
 pub const GATEWAY_CRDS: &str = "--gateway-api-crd";
 /// The file's path below a folder of shared data.
 const FILE: &str = "xebec/gateway-api.yaml";
-/// Where the archive, the deb or the rpm, and the node archive put their shared data.
+/// The shared data folders into which the archive, the deb or rpm package, and the node archive install their files.
 const PACKAGE_FOLDERS: [&str; 3] = ["/usr/local/share", "/usr/share", "/opt/xebec/share"];
-/// The release that the bundled Traefik is built for.
+/// The URL of the Gateway API release that the bundled Traefik is built for.
 pub(crate) const RELEASE_URL: &str =
     "https://github.com/kubernetes-sigs/gateway-api/releases/download/v1.5.1/standard-install.yaml";
 
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn first_folder_with_the_file_is_used() {
+    fn gateway_crds_are_read_from_the_first_folder_that_has_the_file() {
         let folders = [(); 3].map(|()| tempfile::tempdir().unwrap());
         let read = || read_first(folders.iter().map(tempfile::TempDir::path));
         assert!(matches!(read(), Err(GatewayCrdsError::Missing)));
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_write_of_the_spec_takes_a_crd_over() {
+    fn crd_counts_as_foreign_only_if_another_manager_wrote_its_spec() {
         for (manager, field, expected) in [
             (FIELD_MANAGER, "f:spec", false),
             ("kube-apiserver", "f:status", false),
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn packages_bring_the_release_that_messages_name() {
+    fn packaged_gateway_api_version_matches_the_url_in_error_messages() {
         let pin = include_str!("../../../scripts/fetch-gateway-api.sh");
         let version = RELEASE_URL.rsplit('/').nth(1).unwrap();
         assert!(pin.contains(&format!("gateway-api {version} ")));

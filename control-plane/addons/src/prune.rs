@@ -1,4 +1,4 @@
-//! Deletes an object that has left its manifest, unless somebody else created it or data would go with it.
+//! Prunes an object that was removed from its manifest, unless no add-on created it or its deletion would lose data.
 
 use std::collections::BTreeSet;
 
@@ -60,7 +60,7 @@ impl<'a> Pruner<'a> {
         Ok(Pruned::Held(reason))
     }
 
-    /// Why the deletion of this object may lose data.
+    /// Returns the reason why deleting this object may lose data, if there is one.
     pub async fn risk_to_data(
         &mut self,
         id: &ObjectId,

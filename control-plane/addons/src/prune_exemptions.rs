@@ -30,7 +30,7 @@ impl Reason {
     }
 }
 
-/// An object that only an administrator deletes.
+/// An object that was removed from its manifest but is not pruned, so that only an administrator deletes it.
 #[derive(Debug, Serialize)]
 pub struct HeldBack {
     pub file: String,

@@ -1,4 +1,4 @@
-//! On every master: writes the changes of its folder to the cluster.
+//! Runs on every master, and writes the changes of that master's manifests folder to the cluster.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -64,7 +64,8 @@ pub async fn run(config: &Config, client: &Client, stored: Stored) {
     }
 }
 
-/// Of the Gateway API's release only the CRDs count, because its admission policy would forbid the administrator to choose other ones.
+/// Parses the bundled manifests. From the Gateway API's release it keeps only the CRDs, because the release's admission policy would forbid
+/// the administrator to install other ones.
 fn parse_bundled(texts: Vec<(&'static str, String)>) -> Vec<(&'static str, File)> {
     let parse = |(name, text): (&'static str, String)| {
         let is_wanted = |object: &Value| name != GATEWAY_CRDS || object.kind() == CRD;

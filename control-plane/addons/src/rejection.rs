@@ -1,4 +1,5 @@
-//! Why the API rejected an object, without the object's values: the text goes into Events, logs and bug reports. Pure.
+//! Describes why the API rejected an object, with the object's values redacted, because the text goes into Events, logs and bug reports. It
+//! does no I/O.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -92,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cause_keeps_its_explanation_and_loses_its_value() {
+    fn error_cause_keeps_its_explanation_but_its_value_is_removed() {
         for (cause, expected) in [
             (
                 r#"Invalid value: "s3: cret": must be short"#,

@@ -1,6 +1,6 @@
-//! Tells a deliberate removal from a folder that is unmounted, emptied or half copied. Pure.
+//! Distinguishes the deliberate removal of a manifest from a folder that is unmounted, emptied or half copied. It does no I/O.
 //!
-//! Only what this process saw happen counts, so nothing is removed by a restart, and therefore by a restore (docs/adr/0110).
+//! Only removals that this process observed count, so a restart removes nothing, and neither does a restore (docs/adr/0110).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -106,7 +106,8 @@ mod tests {
     use crate::folder::Entry;
     use crate::manifest::Manifest;
 
-    /// Each word is `FILE=OBJECTS`, with a letter for each object. A `~` at the end is a missing last newline, and `!` a broken file.
+    /// Builds a scanned folder from text. Each word is `FILE=OBJECTS`, with a letter for each object. A `~` at the end stands for a missing
+    /// last newline, and `!` for a broken file.
     fn folder(text: &str) -> Entries {
         let entry = |word: &str| {
             let (name, content) = word.split_once('=').unwrap();

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 /// The manifest of `--ingress-controller traefik`.
 pub const TRAEFIK: &str = include_str!("../traefik.yaml");
-/// The manifest that `--gateway-api` adds to it.
+/// The additional Traefik manifest that `--gateway-api` enables.
 pub const TRAEFIK_GATEWAY: &str = include_str!("../traefik-gateway.yaml");
 
 /// [`TRAEFIK`] with Traefik's provider for the Gateway API. Without the CRDs, that provider fills the log with errors.

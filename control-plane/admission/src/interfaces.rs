@@ -120,6 +120,6 @@ pub trait ObjectInterfaces: Send + Sync + 'static {
         config: Value,
     ) -> Result<Value, String>;
 
-    /// The resource whose objects are of a kind, and whether they are namespaced.
+    /// Returns the resource that serves a kind, and whether its objects are namespaced.
     fn resource_of(&self, kind: &GroupVersionKind) -> Option<(ResourceMapping, bool)>;
 }

@@ -43,7 +43,7 @@ static CHECKS: CounterVec<4> = ApiServer.counter(
         "enforcement_action",
     ],
 );
-/// The labels of reloads. `apiserver_id_hash` is empty, because API servers have no identity here.
+/// The label names of the metrics for manifest reloads. `apiserver_id_hash` is empty, because API servers have no identity here.
 const RELOAD_LABELS: [&str; 3] = ["apiserver_id_hash", "plugin", "status"];
 static RELOADS: CounterVec<3> = ApiServer.counter(
     "apiserver_manifest_admission_config_controller_automatic_reloads_total",

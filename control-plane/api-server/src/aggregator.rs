@@ -225,7 +225,7 @@ impl Snapshot {
     }
 }
 
-/// Why the condition `Available` does not hold; none if it does.
+/// Returns the reason why an APIService's condition `Available` is not true, or `None` if it is true.
 fn unavailable(service: &Value) -> Option<&str> {
     let mut conditions = service.list(&["status", "conditions"]).iter();
     let condition = conditions.find(|c| c.text(&["type"]) == "Available");

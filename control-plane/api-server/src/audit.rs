@@ -123,7 +123,8 @@ impl Auditor {
         Ok((Self(Arc::new(shared)), writer))
     }
 
-    /// Begins the record of a request, if the policy wants one. `user` is who was authenticated; none if nobody was.
+    /// Starts the audit record of a request, if the policy selects the request. `user` is the authenticated user, or `None` if there is
+    /// none.
     pub fn begin(
         &self,
         user: Option<&Arc<UserInfo>>,

@@ -42,7 +42,7 @@ impl Loopback {
             .ok_or_else(|| Status::service_unavailable("the API server is not started yet"))
     }
 
-    /// Watches all objects of a resource. An aggregated API sends every update, whatever `scope` leaves out.
+    /// Watches all objects of a resource. For an aggregated API, the stream has every update, even those that `scope` excludes.
     fn watch_scope(&self, group: &str, plural: &str, scope: Scope) -> Result<WatchStream, Status> {
         let core = self.core()?;
         if core.aggregator.serves(group, plural).is_some() {

@@ -72,7 +72,7 @@ impl Core {
         self.process(request, &Arc::default(), &mut None).await.0
     }
 
-    /// Runs, counts and records a request. The second part of the result is its id in the audit log.
+    /// Runs a request, and records it in the metrics and the audit log. Returns the outcome and the request's audit id.
     async fn process(
         self: &Arc<Self>,
         request: Request,

@@ -188,7 +188,7 @@ impl ApiServer {
         Availability::new(self.core.aggregator.clone())
     }
 
-    /// To be called when this machine runs a node: pods are then reached over its own network.
+    /// Makes the server reach pods directly over this machine's pod network. Call it when this machine runs a node.
     pub fn join_pod_network(&self) {
         self.core.dialer.join_pod_network();
     }
@@ -418,7 +418,7 @@ async fn bootstrap(core: &Arc<Core>) -> Result<(), StartError> {
 }
 
 impl StartError {
-    /// Whether the store may become available later.
+    /// Returns whether the error is transient, because the store may become available later.
     fn is_transient(&self) -> bool {
         match self {
             Self::Store(error) | Self::Encryption(EncryptionError::Store(error)) => {

@@ -1,4 +1,4 @@
-//! The API server as its clients see it, over a store in memory: one test per promise.
+//! Tests the API server over an in-memory store as its clients see it, with one test for each guarantee.
 
 #[path = "../src/testing/cluster.rs"]
 mod cluster;
@@ -503,7 +503,7 @@ async fn bad_input_gets_upstreams_errors() {
 }
 
 #[tokio::test]
-async fn the_cache_remembers_what_the_store_has_compacted() {
+async fn cache_serves_an_exact_list_at_a_revision_that_the_store_has_compacted() {
     let server = start().await;
     let created = server.post(MAPS, &map("a", "1")).await.expect("create");
     server
@@ -533,7 +533,7 @@ async fn the_cache_remembers_what_the_store_has_compacted() {
 }
 
 #[tokio::test]
-async fn applies_respect_other_owners() {
+async fn server_side_apply_respects_fields_owned_by_other_managers() {
     let server = start().await;
     let config = |text: &str| {
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {"k": text}}).to_string()

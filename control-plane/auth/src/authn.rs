@@ -39,7 +39,7 @@ pub use websocket::without_token;
 pub(crate) const AUTHENTICATED: &str = "system:authenticated";
 pub(crate) const UNAUTHENTICATED: &str = "system:unauthenticated";
 pub(crate) const ANONYMOUS: &str = "system:anonymous";
-/// The only front proxy that is trusted.
+/// The name in the client certificate of the only front proxy that is trusted.
 const FRONT_PROXY_NAME: &str = "front-proxy-client";
 
 /// The chain of all authenticators. Cheap to clone.

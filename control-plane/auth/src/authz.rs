@@ -150,7 +150,7 @@ impl Authorization {
         Ok(())
     }
 
-    /// The rules that can be listed for a user, and why the list may be incomplete.
+    /// Returns the policy rules that can be listed for a user in a namespace, and the reasons why the list may be incomplete.
     pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> (Vec<PolicyRule>, Vec<String>) {
         let (mut rules, mut errors) = self.rbac.rules_for(user, namespace);
         if user.is_in_group(SUPERUSERS) {

@@ -35,7 +35,7 @@ pub struct RequestInfo {
     pub label_selector: String,
     /// Whether the resource is below `/namespaces/NAMESPACE/`. A namespace itself is not, though `namespace` is its name.
     pub in_namespace: bool,
-    /// Whether the path leads to one object. A name that only a field selector asks for is no part of the path.
+    /// Whether the path names a single object. A name that appears only in a field selector does not count.
     pub is_named: bool,
 }
 

@@ -39,7 +39,7 @@ impl Budget {
         self.left
     }
 
-    /// The work so far, in steps of some five nanoseconds.
+    /// Returns the work done so far under this budget, in steps of about five nanoseconds.
     pub fn steps(&self) -> u64 {
         self.steps
     }
@@ -66,7 +66,7 @@ impl Budget {
     }
 }
 
-/// Variables and their values.
+/// The variables of a CEL evaluation, and their values.
 #[derive(Default)]
 pub struct Activation<'v> {
     bindings: Vec<(&'v str, Result<Value<'v>, Error>)>,

@@ -91,7 +91,7 @@ pub(crate) enum FoldKind {
     All,
     Exists,
     ExistsOne,
-    /// `map`, `transformList`.
+    /// The macros `map` and `transformList`, whose result is a list of the step's values.
     List,
     /// `filter`: the result holds the selected elements unchanged.
     Filter,

@@ -85,7 +85,8 @@ impl Regexp {
         translated(pattern).map_or(pattern.len(), |(_, steps)| steps)
     }
 
-    /// A measure of the time and memory that compiling takes: about the states of the automaton.
+    /// Returns the expression's size, roughly the number of states of its automaton, as a measure of the time and memory that compiling
+    /// takes.
     pub fn size(&self) -> usize {
         self.size
     }

@@ -13,7 +13,7 @@ pub trait Schema: Send + Sync {
     /// entries expressions access like properties.
     fn property(&self, name: &str) -> Option<&dyn Schema>;
 
-    /// Calls back for each property that is required and has no default.
+    /// Calls `call` with the name and schema of each property that is required and has no default.
     fn for_each_required(&self, call: &mut dyn FnMut(&str, &dyn Schema));
 
     /// Returns whether the schema is `nullable`.
@@ -96,7 +96,7 @@ impl Schema for EscapedJson {
     }
 }
 
-/// `x-kubernetes-list-type`. It decides what `==` and `+` mean.
+/// A list's `x-kubernetes-list-type`, which determines the meaning of `==` and `+` for that list.
 #[derive(Clone, Copy, Debug)]
 pub enum ListKind<'s> {
     Atomic,
@@ -263,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cost_of_a_name_is_bounded_from_its_version_on() {
+    fn cost_estimate_bounds_the_length_of_metadata_name_from_kubernetes_1_37() {
         for (version, is_bounded) in [
             (KubernetesVersion::V1_36, false),
             (KubernetesVersion::V1_37, true),

@@ -239,7 +239,7 @@ impl fmt::Display for Type<'_> {
     }
 }
 
-/// A type as text.
+/// A wrapper that formats a CEL type as text.
 pub(crate) struct TypeDisplay<'t, 's> {
     kind: &'t Type<'s>,
     short: bool,

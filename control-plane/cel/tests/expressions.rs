@@ -48,7 +48,7 @@ fn expressions_evaluate_to_what_the_table_says() {
 }
 
 #[test]
-fn includes_exists_from_its_version_on() {
+fn includes_function_exists_from_kubernetes_1_37() {
     let undeclared = outcome("[1].includes(1)");
     assert!(
         undeclared.contains("undeclared reference to 'includes'"),

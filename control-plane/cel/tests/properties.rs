@@ -20,7 +20,7 @@ fn runner(cases: u32) -> TestRunner {
     TestRunner::new_with_rng(config, random)
 }
 
-/// Checks, estimates and evaluates a text, whatever it is.
+/// Type-checks, estimates and evaluates arbitrary text as a CEL expression.
 fn run(text: &str) {
     let start = Instant::now();
     let environment = Environment::new()
@@ -119,7 +119,7 @@ const CALLS: &[&str] = &[
     "isSorted()",
 ];
 
-/// Expressions that mostly compile.
+/// Generates random CEL expressions, most of which compile.
 fn expressions() -> impl Strategy<Value = String> {
     let leaves = prop::sample::select(LEAVES);
     leaves
@@ -196,7 +196,8 @@ fn extreme_values_are_accepted_or_rejected_without_overflow() {
     }
 }
 
-/// Each step of the expression nests the value in more lists than the step before.
+/// Tests the limit on the nesting depth of values, with an expression in which each step nests the value in more lists than the step
+/// before.
 #[test]
 fn the_nesting_depth_of_values_is_limited() {
     for hidden in ["", "dyn"] {

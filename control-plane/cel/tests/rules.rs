@@ -226,7 +226,7 @@ fn estimated_costs_match_upstream() {
 }
 
 #[test]
-fn a_part_of_a_url_is_no_longer_than_the_url() {
+fn cost_estimate_bounds_the_size_of_a_url_part_by_that_of_the_url() {
     features::set(features::Features::of(features::KubernetesVersion::V1_37));
     let schema = Node::new(json!({"type": "string", "maxLength": 100}));
     let environment = Environment::for_rule(&schema, false).expect("a string has a type");

@@ -65,22 +65,22 @@ pub struct DeleteOptions {
     pub resource_version: Option<String>,
 }
 
-/// The object does not exist (404).
+/// Returns whether the error is 404 NotFound, which means that the object does not exist.
 pub fn is_not_found(status: &Status) -> bool {
     status.is_not_found()
 }
 
-/// The object changed since it was read, or a precondition failed (409 Conflict).
+/// Returns whether the error is 409 Conflict: the object changed since it was read, or a precondition failed.
 pub fn is_conflict(status: &Status) -> bool {
     status.is_conflict()
 }
 
-/// An object of that name exists (409 AlreadyExists).
+/// Returns whether the error is 409 AlreadyExists, which means that the name is taken.
 pub fn is_already_exists(status: &Status) -> bool {
     status.is_already_exists()
 }
 
-/// The object does not pass validation (422).
+/// Returns whether the error is 422 Invalid, which means that the object failed validation.
 pub fn is_invalid(status: &Status) -> bool {
     status.code == 422
 }

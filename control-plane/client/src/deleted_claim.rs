@@ -22,8 +22,8 @@ const BINDING: [&str; 5] = [
     storage::BETA_STORAGE_PROVISIONER,
 ];
 
-/// A local PersistentVolume stays for about a second after its deletion, until its Node says whether the data is kept.
-/// After this time its node is taken to be down.
+/// How long to wait for a Node to report whether it keeps the data of a deleted local PersistentVolume, which stays until then, usually for
+/// about a second. After this time the node is considered down.
 const REPORT_TIMEOUT: SignedDuration = SignedDuration::from_secs(5);
 
 /// The state of a claim's PersistentVolume at the time the claim was deleted. The claim does not record it, and the volume may have been
@@ -47,14 +47,14 @@ impl FormerVolume {
     }
 }
 
-/// Where the data of a deleted claim is. `Display` gives the sentence for a plan.
+/// The state of a deleted claim's data. `Display` formats it as a sentence for an undo plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClaimData {
     /// The claim had no volume.
     Unbound,
-    /// Its PersistentVolume still exists, and binds again.
+    /// The claim's PersistentVolume still exists, and will be bound to the claim again.
     Retained { volume: String },
-    /// Its local volume is being deleted, and the node is about to report whether it keeps the data.
+    /// The claim's local volume is being deleted, and the node is about to report whether it keeps the data.
     Deleting,
     /// A node keeps the deleted local volume. `until` is in RFC 3339.
     Kept { node: String, until: String },

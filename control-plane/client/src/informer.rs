@@ -81,7 +81,7 @@ impl ObjectKey {
         Self::new(text("namespace"), text("name"))
     }
 
-    /// The namespace as typed calls take it.
+    /// Returns the namespace in the form that typed client calls take, with `None` for a cluster-scoped object.
     pub fn namespace(&self) -> Option<&str> {
         Some(self.namespace.as_str()).filter(|n| !n.is_empty())
     }

@@ -12,7 +12,7 @@ use crate::informer::ObjectKey;
 /// The maximum number of objects whose panics are tracked. Panics on further objects are only logged.
 const REMEMBERED_LIMIT: usize = 1000;
 
-/// The objects on which work panicked when it was last tried.
+/// Tracks the objects whose last processing attempt panicked, and reports them in a health check.
 pub struct Panics {
     check: Check,
     messages: Mutex<BTreeMap<(&'static str, ObjectKey), String>>,

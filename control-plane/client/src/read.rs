@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_condition_may_lack_its_time() {
+    fn condition_without_last_transition_time_is_deserialized() {
         let absent = json!({"type": "Ready", "status": "True"});
         let untimed = json!({"type": "Ready", "lastTransitionTime": null});
         let service =

@@ -27,7 +27,7 @@ pub struct ChangedObject {
     /// The object's namespace, which is empty for cluster-scoped kinds.
     pub namespace: String,
     pub name: String,
-    /// The revision of its last change.
+    /// The revision of the object's last change.
     pub revision: u64,
     /// The object's JSON, or `None` if it was deleted.
     pub json: Option<Bytes>,

@@ -56,7 +56,8 @@ pub fn volume_phase(volume: &PersistentVolume) -> &str {
     status.and_then(|s| s.phase.as_deref()).unwrap_or_default()
 }
 
-/// Whether the volume was released and deleted. It is not bound again, even if its claim returns with the same UID.
+/// Returns whether the volume is Released and being deleted. Such a volume is not bound again, even if its claim is recreated with the same
+/// UID.
 pub fn is_leaving(volume: &PersistentVolume) -> bool {
     volume.metadata.deletion_timestamp.is_some() && volume_phase(volume) == "Released"
 }

@@ -144,7 +144,7 @@ impl<T: 'static> Reloadable<T> {
         }
     }
 
-    /// Returns whether the files differed from those in effect.
+    /// Parses `files` and puts the result into effect, if they differ from the files in effect. Returns whether they differed.
     fn apply(&self, source: &Source<T>, files: Files) -> Result<bool, ConfigError> {
         let differs = *self.0.files.lock() != files;
         if differs {

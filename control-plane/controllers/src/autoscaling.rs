@@ -148,7 +148,8 @@ enum Start {
     Measure,
 }
 
-/// `was_scaled_to_zero` says whether the autoscaler itself took the last replica away.
+/// Decides from the current replica count whether scaling is disabled, the count must be brought within bounds, or metrics are fetched.
+/// `was_scaled_to_zero` is true if the autoscaler itself scaled the target to zero.
 fn start_of(current: i32, min: i32, max: i32, was_scaled_to_zero: bool) -> Start {
     match current {
         0 if !was_scaled_to_zero => Start::Disabled,

@@ -38,7 +38,7 @@ use pods::FailureRecord;
 pub(crate) const TRACKING: &str = "batch.kubernetes.io/job-tracking";
 /// The only value of managedBy that means this controller.
 const OWN_NAME: &str = "kubernetes.io/job-controller";
-/// Index: namespace and job name of every pod that carries the finalizer.
+/// The name of the index of pods that have the job tracking finalizer, by namespace and Job name.
 const TRACKED: &str = "tracked by job";
 /// The maximum backoff of a job after a failure, for example under a quota. Upstream: `MaxJobApiBackOff`.
 const LONGEST_RETRY: Duration = Duration::from_secs(60);

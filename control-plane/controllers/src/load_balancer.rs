@@ -39,7 +39,7 @@ const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
 const MAX_REWRITES: u32 = 2;
 /// How long changes are collected, for each Service that a reconciliation decides. It adds up to a second for 5,000 Services.
 const BATCH_PER_SERVICE: Duration = Duration::from_micros(200);
-/// Index: the Services that are, or were, of type LoadBalancer.
+/// The name of the index of Services that are, or were, of type LoadBalancer.
 const CONCERNED: &str = "load balancers";
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -464,7 +464,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn constant_changes_cause_no_more_decisions_beside_more_services() {
+    async fn load_balancer_reconciliation_work_per_second_does_not_grow_with_the_service_count() {
         for count in [500, 5000] {
             let queue = Queue::new();
             let wake = waker(queue.clone(), Arc::new(AtomicU32::new(count)));

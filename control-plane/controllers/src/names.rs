@@ -13,7 +13,7 @@ const OUTSIDE_TABLE: [&str; 2] = [
     "resourcequota-controller",
 ];
 
-/// Every name that kube-controller-manager knows, with the short one that it had before (or nothing).
+/// Every controller name that kube-controller-manager knows, each with its former short name, or an empty string if it had none.
 const NAMES: &[(&str, &str)] = &[
     ("bootstrap-signer-controller", "bootstrapsigner"),
     (
@@ -108,7 +108,7 @@ const NAMES: &[(&str, &str)] = &[
     ("volumeattributesclass-protection-controller", ""),
 ];
 
-/// Which controllers run. All, unless told otherwise.
+/// The parsed `--controllers` list, which selects the controllers that run. By default all of them run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ControllerList(Vec<Choice>);
 
@@ -192,7 +192,8 @@ impl ControllerList {
         self
     }
 
-    /// Whether the controller of that full name runs. Its first mention counts, and `*` only where there is none.
+    /// Returns whether the controller with this full name is enabled. Its first mention in the list decides, and `*` applies only if it is
+    /// not mentioned.
     pub fn runs(&self, name: &str) -> bool {
         let mention = self.0.iter().find_map(|choice| match choice {
             Choice::Only(n) if *n == name => Some(true),

@@ -31,7 +31,7 @@ use taints::{Eviction, with_taints};
 use zone_states::ZoneStates;
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
-/// Index: the node of every pod that has one.
+/// The name of the index of scheduled pods by their node.
 pub(crate) const BY_NODE: &str = "by node";
 /// The interval between checks of a node that is down, because whether its pods may be evicted depends on the other nodes.
 const MONITOR_PERIOD: SignedDuration = SignedDuration::from_secs(5);

@@ -31,7 +31,7 @@ impl AddressBlock {
         }
     }
 
-    /// The numbers of its first and its last address.
+    /// Returns the block's first and last address as numbers.
     pub(crate) fn span(self) -> (u128, u128) {
         let fixed = u32::from(self.prefix) + if self.address.is_ipv4() { 96 } else { 0 };
         let free = u128::MAX.checked_shr(fixed).unwrap_or(0);
@@ -221,7 +221,7 @@ mod tests {
     use super::AddressBlock;
 
     #[test]
-    fn blocks_contain_their_addresses() {
+    fn address_block_contains_exactly_the_addresses_of_its_prefix() {
         for (block, address, expect) in [
             ("10.43.0.0/16", "10.43.0.10", true),
             ("10.43.0.0/16", "10.44.0.10", false),

@@ -32,13 +32,13 @@ const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const FENCE_TIMEOUT: SignedDuration = SignedDuration::from_secs(40);
 /// How long a node may be missing before its pods are deleted, because it may be registering again.
 const QUARANTINE: SignedDuration = SignedDuration::from_secs(40);
-/// Index: every finished pod.
+/// The name of the index of finished pods.
 const FINISHED: &str = "finished";
 
 /// The time since which each node has been missing, by node name.
 type Missing = Arc<Mutex<HashMap<String, Timestamp>>>;
 
-/// The key that stands for all finished pods together.
+/// Returns the work queue key that stands for all finished pods together.
 fn finished_key() -> ObjectKey {
     ObjectKey::default()
 }

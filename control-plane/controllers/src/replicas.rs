@@ -140,7 +140,8 @@ impl<K: Replicated> ReplicaController<K> {
         Ok((active, terminating))
     }
 
-    /// Pods of every owner under the same higher owner (all ReplicaSets of one Deployment); none without a higher owner.
+    /// Returns the pods of all owners that share this owner's own controller, such as all ReplicaSets of one Deployment. The result is
+    /// empty if the owner has no controller.
     fn related_pods(&self, owner: &K) -> Vec<Arc<PodSummary>> {
         let siblings = controller_of(owner).map(|higher| self.owners.by_owner(&higher.uid));
         let siblings = siblings.into_iter().flatten();

@@ -145,7 +145,7 @@ struct Group {
 }
 
 impl Group {
-    /// Its versions, the preferred one first.
+    /// Returns the API group's versions, with the preferred one first.
     fn by_preference(self) -> Vec<String> {
         let preferred = self.preferred_version.map(|v| v.version);
         let others = self.versions.into_iter().map(|v| v.version);

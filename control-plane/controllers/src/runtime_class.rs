@@ -15,7 +15,7 @@ use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::Outcome;
 use crate::support::Meta;
 
-/// The class as its runtime's documentation names it, the handler, and the label of nodes that have it.
+/// The well-known runtimes, each as the RuntimeClass name from its documentation, its handler, and the label of the nodes that have it.
 const CLASSES: [(&str, &str, &str); 4] = [
     ("crun", "crun", "runtime.xebec.io/crun"),
     ("gvisor", "runsc", "runtime.xebec.io/runsc"),

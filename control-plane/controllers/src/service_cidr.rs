@@ -175,7 +175,7 @@ fn contains(range: &ServiceCIDR, address: IpAddr) -> bool {
     })
 }
 
-/// Whether every address in use that the range contains is in another one, too.
+/// Returns whether the ServiceCIDR can be deleted, because every address in use that it contains is also in another ServiceCIDR.
 fn can_go(
     range: &ServiceCIDR,
     all: &[Arc<ServiceCIDR>],

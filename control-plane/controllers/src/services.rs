@@ -1,7 +1,7 @@
-//! Where a Service's traffic may go: the endpoint slices and (older) endpoints objects made from its selector and pods.
+//! The controllers that build a Service's EndpointSlices and (older) Endpoints objects from its selector and pods.
 //!
-//! This file holds what both have in common: which pods count, on which ports, and which services a pod's change
-//! concerns. Services without a selector are never touched: their endpoints are their owner's.
+//! This file holds what both have in common: which pods count, on which ports, and which Services a pod's change affects. Services without
+//! a selector are never touched, because their owners maintain their endpoints.
 
 mod allocation;
 mod endpoints;

@@ -65,7 +65,7 @@ enum Failure {
     Rejected(Box<Status>),
 }
 
-/// What is left to do of a running migration.
+/// The remaining work of a running storage version migration.
 struct Work {
     migration_uid: String,
     resource: ApiResource,

@@ -30,7 +30,7 @@ impl Row {
         }
     }
 
-    /// The component that its events name, which upstream does not always derive from the identity.
+    /// Returns the source component of the controller's Events, which upstream does not always derive from its identity.
     pub(crate) fn event_source(&self) -> &'static str {
         match self.name {
             "daemonset-controller" | "taint-eviction-controller" => self.name,

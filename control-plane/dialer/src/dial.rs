@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 
 use super::Stream;
 
-/// Shorter than the dialer's timeout, so that the error can report why each route failed.
+/// The timeout of a direct connection. It is shorter than the dialer's timeout, so that the error can report why each route failed.
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(super) async fn direct(address: SocketAddr) -> Result<Stream, Error> {

@@ -1,4 +1,5 @@
-//! The objects of a restored copy name the original's webhooks, aggregated APIs and pods. The copy must not call them (ADR 0098).
+//! Isolates a restored copy of a cluster. The copy's objects name the original's webhooks, aggregated APIs and pods, which it must not call
+//! (ADR 0098).
 
 use std::fmt;
 use std::net::IpAddr;

@@ -96,22 +96,23 @@ impl Dialer {
         }
     }
 
-    /// From now on pods can be dialed directly.
+    /// Allows pods to be dialed directly from now on, because this machine has joined the pod network.
     pub fn join_pod_network(&self) {
         self.in_pod_network.store(true, Ordering::Relaxed);
     }
 
-    /// From now on nodes and their pods are never dialed directly.
+    /// Makes the dialer reach nodes and their pods only through tunnels from now on.
     pub fn use_only_tunnels(&self) {
         self.only_tunnels.store(true, Ordering::Relaxed);
     }
 
-    /// From now on an ExternalName Service may lead to loopback. That is how a suite under envtest registers its aggregated API server.
+    /// Allows ExternalName Services to resolve to loopback from now on. A test suite under envtest registers its aggregated API server that
+    /// way.
     pub fn allow_loopback_services(&self) {
         self.allows_loopback_services.store(true, Ordering::Relaxed);
     }
 
-    /// The addresses to which an ExternalName Service may lead.
+    /// Returns the predicate that decides to which addresses an ExternalName Service may resolve.
     fn external_name_filter(&self) -> fn(IpAddr) -> bool {
         if self.allows_loopback_services.load(Ordering::Relaxed) {
             return |address| address.is_loopback() || AllowedAddress::is_for_proxy(address);

@@ -80,7 +80,7 @@ impl ProxySettings {
     }
 }
 
-/// The first of these variables that is not empty.
+/// Returns the value of the first of these environment variables that is not empty.
 fn first(names: [&str; 2]) -> String {
     let mut values = names
         .into_iter()

@@ -39,7 +39,7 @@ pub(super) struct Tunnel {
 }
 
 impl Tunnel {
-    /// Whether a direct connection to the node has failed.
+    /// Returns whether this tunnel is the only route to the node, because a direct connection has failed.
     pub fn is_only_route(&self) -> bool {
         self.is_only_route.load(Ordering::Relaxed)
     }

@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_spec_is_restored_unless_an_administrator_owns_it() {
+    fn default_flow_control_spec_is_restored_unless_an_administrator_owns_it() {
         for (name, annotation, generation, expect) in [
             ("a", "true", 2, Some(("true", 5))),
             ("a", "false", 1, None),
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn only_former_defaults_are_deleted() {
+    fn only_flow_control_objects_that_were_defaults_in_another_version_are_deleted() {
         let (former, users) = (stored("b", "true", 1, 1), stored("c", "", 1, 1));
         let found = changes(vec![rejecting("a", 5)], &[&former, &users]);
         assert_eq!(

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seats_follow_demand_within_the_limits() {
+    fn priority_level_seats_follow_demand_within_their_limits() {
         let level = |nominal, lower, upper| Allocation {
             is_exempt: nominal == 0.0,
             nominal,

@@ -166,7 +166,8 @@ impl QueueSet {
         }
     }
 
-    /// Whether a flow has its whole share of the released requests, and may start no more.
+    /// Returns whether a flow already has its full share of the requests that have released their seats, so that it may start no more
+    /// requests.
     pub fn is_stalled(&self, flow: Flow) -> bool {
         !self.limits.is_exempt
             && !flow.is_loopback
@@ -263,7 +264,7 @@ impl QueueSet {
         }
     }
 
-    /// The queue whose turn it is, and its first request.
+    /// Returns the index of the queue that is dispatched next, and the id of its first request.
     fn next(&self) -> Option<(usize, usize)> {
         let heads = self.queues.iter().filter_map(|(index, queue)| {
             let id = *queue.waiting.front()?;

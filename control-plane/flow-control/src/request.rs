@@ -1,4 +1,4 @@
-//! What flow control knows of a request.
+//! The attributes of a request that flow control uses to classify and queue it.
 
 use std::hash::{BuildHasher, Hash};
 use std::sync::{Arc, LazyLock};

@@ -186,7 +186,8 @@ impl Utilization {
     }
 }
 
-/// `Retry-After` doubles while a level rejects three requests a second, and shrinks when it rejects less than one.
+/// The state from which a priority level computes `Retry-After`. The value doubles while the level rejects three requests a second, and
+/// shrinks when it rejects fewer than one.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RetryAfter {
     seconds: u16,

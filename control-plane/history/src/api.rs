@@ -56,7 +56,7 @@ pub struct Query {
     pub diff: bool,
     pub show_secrets: bool,
     pub dry_run: bool,
-    /// An undo reverts every change that passes the filters, and not only the last one of each object.
+    /// Whether an undo reverts every change that passes the filters, and not only the last change of each object.
     pub all: bool,
     /// Whether an undo overwrites what was written since the change.
     pub overwrite: bool,
@@ -182,7 +182,7 @@ pub struct Change {
     pub client: String,
     #[serde(rename = "sourceIP", skip_serializing_if = "Option::is_none")]
     pub source_ip: Option<IpAddr>,
-    /// The object was deleted with its owner, its namespace or its CRD.
+    /// Whether the object was deleted along with its owner, its namespace or its CRD.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub cascade: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -213,7 +213,7 @@ impl Change {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct ChangeList {
     pub items: Vec<Change>,
-    /// There are older changes.
+    /// Whether older changes exist beyond this page.
     pub more: bool,
     /// The reason why the master currently records no changes, if it is paused.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -233,7 +233,7 @@ pub enum Effect {
     Revert,
     Overwrite,
     Delete,
-    /// A restored object gets its owner references.
+    /// The undo adds owner references to an object that was already restored.
     Link,
     /// The object is already in the state that the undo would produce.
     Unchanged,
@@ -267,7 +267,7 @@ pub struct Step {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Failure {
     pub message: String,
-    /// The same write may succeed later.
+    /// Whether the failure is transient, so that the same write may succeed later.
     pub transient: bool,
     /// Whether even a partial undo must stop, because the failed object is a namespace or a CRD.
     #[serde(default)]
@@ -284,7 +284,7 @@ pub struct Plan {
     pub more_changes: Vec<Change>,
     pub steps: Vec<Step>,
     pub warnings: Vec<String>,
-    /// A conflict keeps the undo from running.
+    /// Whether a conflict keeps the undo from running.
     pub blocked: bool,
 }
 

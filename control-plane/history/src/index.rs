@@ -12,13 +12,13 @@ use crate::retention::{Weighed, excess};
 
 pub(crate) struct Index {
     scopes: BTreeMap<Box<str>, BTreeMap<Suffix, Summary>>,
-    /// It is read only when the index is brought up to date, so a write wakes nobody.
+    /// The store watch that delivers the journal's changes. It is read only when the index is brought up to date, so a write wakes no task.
     watch: Box<dyn StoreWatch>,
     /// The revision up to which the watch has been read.
     revision: Revision,
 }
 
-/// The two numbers of [`journal::Entry::new_suffix`], which take a third of the memory of their text.
+/// A journal entry's key suffix as the two numbers of [`journal::Entry::new_suffix`], which take a third of the memory of their text.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Suffix {
     microsecond: i64,
@@ -181,7 +181,7 @@ mod tests {
         )
     }
 
-    /// What a trim deletes according to a scan that decodes every entry.
+    /// Returns the keys that a trim must delete, computed by a scan that decodes every journal entry.
     async fn by_scan(store: &dyn Store, limit: u64, oldest: Timestamp) -> Vec<[Bytes; 2]> {
         let all = Scan::new(store, &[]).collect(|_| true).await.unwrap();
         let mut scopes = BTreeMap::<&str, Vec<Weighed>>::new();

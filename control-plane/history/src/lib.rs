@@ -40,7 +40,7 @@ use tokio::sync::Notify;
 use caller::Caller;
 pub use journal::PREFIX;
 
-/// How much the journal keeps.
+/// The limits on the size of the change journal and on the age of its entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// The maximum age of an entry. Zero turns the journal off.

@@ -1,4 +1,4 @@
-//! Which writes the journal records, and what it notes of them. The written object is only scanned, never parsed.
+//! Decides which writes the change journal records, and builds their entries. The written object is only scanned, never parsed.
 
 use std::borrow::Cow;
 
@@ -84,8 +84,8 @@ fn is_terminating(object: &[u8]) -> bool {
     scan::metadata_text(object, "deletionTimestamp").is_some()
 }
 
-/// Whether a controller deletes the object because another one is gone. The objects of a CRD go through `finalize`, Endpoints with
-/// their Service, and tokens with their ServiceAccount.
+/// Returns whether a controller deletes the object because another object was deleted. The objects of a CRD are deleted through `finalize`,
+/// Endpoints with their Service, and tokens with their ServiceAccount.
 fn is_cascade(write: &Write<'_>) -> bool {
     let is_token = |secret| scan::find(secret, TOKEN_ACCOUNT).is_some();
     write.origin.remote.is_none()
@@ -100,7 +100,7 @@ fn owners(object: &[u8]) -> impl Iterator<Item = &[u8]> {
     scan::items(scan::find(object, &["metadata", "ownerReferences"]).unwrap_or(b"[]"))
 }
 
-/// Whether a controller makes the object again from others, so that an undo has no use for it.
+/// Returns whether a controller recreates the object from other objects, so that an undo does not need it.
 fn is_regenerated(resource: (&str, &str), object: &[u8]) -> bool {
     match resource {
         ("", "pods") | ("discovery.k8s.io", "endpointslices") => {

@@ -1,8 +1,8 @@
-//! Which entries a journal that is too large drops. Pure.
+//! Selects the entries to drop when the change journal is too large. It does no I/O.
 //!
-//! The largest namespaces lose their oldest entries first, so a busy one pushes out only its own history. When no namespace has
-//! more than an eighth of the limit, the oldest entries of all go: otherwise thousands of small, old namespaces would leave no
-//! room for today's deletion.
+//! The largest namespaces lose their oldest entries first, so a busy namespace evicts only its own history. When no namespace has more than
+//! an eighth of the limit, the oldest entries overall are dropped: otherwise thousands of small, old namespaces would leave no room for
+//! today's deletion.
 
 use std::collections::BinaryHeap;
 

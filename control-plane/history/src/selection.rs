@@ -1,4 +1,4 @@
-//! Which entries a request asks for.
+//! Selects the journal entries that match a history request.
 
 use std::collections::BTreeSet;
 

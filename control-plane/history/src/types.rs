@@ -1,4 +1,4 @@
-//! Which kinds a type on a command line means, by kubectl's rules. Pure.
+//! Resolves a resource type from a command line to the kinds that it means, by kubectl's rules. It does no I/O.
 //!
 //! Upstream: `staging/src/k8s.io/cli-runtime/pkg/resource/builder.go`.
 
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_word_names_the_kinds_that_it_names_for_kubectl() {
+    fn type_name_resolves_to_the_same_kinds_as_in_kubectl() {
         let table = KindTable::builtin();
         let kinds = [
             ("", "services"),

@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_shown_as_upstream_shows_them() {
+    fn values_are_formatted_as_upstreams_internal_go_types() {
         for (go_type, value, expected) in [
             // Order of declaration, Go's names, unset things.
             (
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pods_host_namespaces_are_in_its_security_context() {
+    fn internal_form_of_a_pod_has_its_host_namespaces_in_the_security_context() {
         let spec = json!({"hostNetwork": true, "shareProcessNamespace": false});
         let shown = as_internal("core.PodSpec", &spec);
         let context = &shown["SecurityContext"];

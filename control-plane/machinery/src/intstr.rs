@@ -55,7 +55,7 @@ impl IntOrString {
         Ok(rounded.clamp(i64::from(i32::MIN), i64::from(i32::MAX)) as i32)
     }
 
-    /// The percentage, if this is one.
+    /// Returns the percentage, if this value is one.
     pub fn percent(&self) -> Option<i32> {
         match self {
             IntOrString::Int(_) => None,

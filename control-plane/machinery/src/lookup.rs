@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 /// The map size up to which comparing every key is cheaper than hashing one.
 const FEW: usize = 16;
 
-/// The member of that name.
+/// Returns the map's member called `name`.
 pub fn member<'v>(map: &'v Map<String, Value>, name: &str) -> Option<&'v Value> {
     match map.len() {
         ..=FEW => map
@@ -28,7 +28,7 @@ pub fn member_mut<'v>(map: &'v mut Map<String, Value>, name: &str) -> Option<&'v
     }
 }
 
-/// The member of that name, added as null where it is missing.
+/// Returns a mutable reference to the map's member called `name`, and inserts null first if it is missing.
 pub(crate) fn slot<'v>(map: &'v mut Map<String, Value>, name: &str) -> &'v mut Value {
     match member(map, name) {
         Some(_) => member_mut(map, name).expect("found above"),
@@ -99,7 +99,7 @@ pub(crate) mod tests {
 
     proptest! {
         #[test]
-        fn lookups_agree_with_the_map(one in value(), other in value()) {
+        fn json_lookups_without_hashing_agree_with_those_of_serde_json(one in value(), other in value()) {
             prop_assert_eq!(same(&one, &other), one == other);
             let mut sorted = one.clone();
             sorted.sort_all_objects();

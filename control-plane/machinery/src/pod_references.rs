@@ -43,7 +43,7 @@ pub fn is_mirror(pod: &Value) -> bool {
         .is_some()
 }
 
-/// Whether a pod needs the object `name` of its own namespace.
+/// Returns whether the pod refers to the object `name` of the kind `referent` in its own namespace.
 pub fn pod_names(pod: &Value, referent: Referent, name: &str) -> bool {
     pod_references(referent).any(pod, &mut |found| found.name == name)
         || referent == Referent::PersistentVolumeClaim && is_ephemeral_claim(pod, name)

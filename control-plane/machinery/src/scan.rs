@@ -13,7 +13,7 @@ pub fn find<'a>(json: &'a [u8], path: &[&str]) -> Option<&'a [u8]> {
     seek(json, path)?.value()
 }
 
-/// The value at `path` and all that follows it, for a parser that finds the value's end by itself.
+/// Returns the rest of the JSON from the start of the value at `path`, for a parser that finds the value's end by itself.
 pub fn from<'a>(json: &'a [u8], path: &[&str]) -> Option<&'a [u8]> {
     json.get(seek(json, path)?.at..)
 }
@@ -68,7 +68,7 @@ pub fn sub_object<'a>(json: &'a [u8], name: &str) -> Option<&'a [u8]> {
     find(json, &[name]).filter(|value| value.first() == Some(&b'{'))
 }
 
-/// Offset just behind the opening brace of `metadata`, and whether the metadata holds a resourceVersion.
+/// Returns the offset just after the opening brace of `metadata`, and whether the metadata has a resourceVersion.
 pub fn metadata_start(json: &[u8]) -> Option<(usize, bool)> {
     static VERSION: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(b"\"resourceVersion\""));
     let at = seek(json, &["metadata"])?.at;
@@ -144,13 +144,13 @@ impl<'a> Scanner<'a> {
         found
     }
 
-    /// Enters an object.
+    /// Consumes the opening brace of a JSON object.
     fn open(&mut self) -> Option<()> {
         self.space();
         self.take(b'{').then_some(())
     }
 
-    /// The next key without its quotes; its value comes next.
+    /// Consumes the next key of a JSON object and returns it without its quotes, leaving the scanner before its value.
     fn key(&mut self) -> Option<&'a [u8]> {
         self.space();
         self.take(b',');

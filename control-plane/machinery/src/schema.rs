@@ -76,7 +76,7 @@ pub enum ListType {
     Map,
 }
 
-/// A list: what it holds and how it merges.
+/// The schema of a list: its element type and how it is merged.
 #[derive(Debug)]
 pub struct List {
     pub item: Type,
@@ -137,7 +137,8 @@ pub struct Definition {
     pub(crate) always_encoded: Box<[u16]>,
     /// Whether this definition or any type nested in it declares a default.
     pub(crate) defaults_below: bool,
-    /// Whether the schema's version has this definition. The others only keep the identifiers of all versions equal.
+    /// Whether the schema's Kubernetes version has this definition. Definitions that it lacks are placeholders, which keep the identifiers
+    /// equal in all versions.
     exists: bool,
 }
 
@@ -177,7 +178,7 @@ impl Field {
         self.flags & REQUIRED != 0
     }
 
-    /// Whether absent and zero are different things (a Go pointer).
+    /// Returns whether the field is a pointer in Go, so that an absent value differs from the zero value.
     pub fn pointer(&self) -> bool {
         self.flags & POINTER != 0
     }
@@ -273,7 +274,7 @@ impl Schema {
             .map(|index| self.kinds[index].1)
     }
 
-    /// The definition of that published name.
+    /// Looks up a definition by the name under which OpenAPI publishes it.
     pub fn named(&self, name: &str) -> Option<TypeId> {
         self.definitions
             .binary_search_by(|definition| definition.name.cmp(name))

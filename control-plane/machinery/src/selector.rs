@@ -1,6 +1,6 @@
-//! Selectors: which objects a list, a watch or a controller means, by labels or by fields.
+//! Label and field selectors, which choose the objects of a list, a watch or a controller.
 //!
-//! Parsing follows upstream's grammar and words; matching reads borrowed labels and allocates nothing.
+//! Parsing follows upstream's grammar and error messages; matching reads borrowed labels and allocates nothing.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/labels`.
 
@@ -14,7 +14,7 @@ pub use field::{FieldMatcher, FieldSelector, FieldTerm};
 pub use label::{LabelLookup, LabelSelector};
 pub use requirement::Requirement;
 
-/// A selector could not be understood; the text is upstream's.
+/// The error for an invalid selector, with upstream's message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct SelectorError(pub String);

@@ -1,7 +1,7 @@
-//! The `Status` object: Kubernetes' response when something did not work (and when a delete did).
+//! The `Status` object, which is Kubernetes' response to a failed request and to a successful delete.
 //!
-//! Every error that leaves the API server is one of these, so the wording, the reason and the code of each constructor are
-//! upstream's own: clients match on them. This file must not know HTTP libraries, the store or any kind.
+//! Every error that leaves the API server is a `Status`, so the wording, the reason and the code of each constructor are upstream's own:
+//! clients match on them. This file must not depend on HTTP libraries, the store or any kind.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/api/errors`.
 
@@ -44,7 +44,7 @@ pub struct Status {
     pub continue_token: Option<Box<str>>,
 }
 
-/// The result of an operation that may end with a `Status`.
+/// The result of an operation whose error is a `Status`.
 pub type StatusResult<T> = Result<T, Status>;
 
 /// The details of a `Status`: the affected object, the causes and the retry delay.
@@ -145,7 +145,7 @@ reasons!(
 );
 
 impl Status {
-    /// Whether this reports success.
+    /// Returns whether this `Status` reports a success.
     pub fn is_success(&self) -> bool {
         (200..300).contains(&self.code)
     }
@@ -173,7 +173,7 @@ impl Status {
         (seconds > 0).then_some(seconds)
     }
 
-    /// The document as compact JSON.
+    /// Serializes the `Status` as compact JSON.
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a Status has string keys only")
     }

@@ -162,7 +162,7 @@ impl<'s> Merger<'s> {
         Ok(())
     }
 
-    /// The field of the struct that is being merged; maps and values without a struct have none.
+    /// Looks up the field `key` in the struct that is being merged. Maps and values without a struct type have no fields.
     fn field(&self, scope: Type, key: &str) -> Result<&'s Field, StrategicMergeError> {
         let Type::Struct(id) = scope else {
             return Err(not_a_struct(scope));

@@ -1,4 +1,4 @@
-//! What differs between the supported versions of Kubernetes, and between the states of their feature gates.
+//! The differences between the supported versions of Kubernetes, and between the states of their feature gates.
 //!
 //! The tables in `data/` hold all versions, and name the gate of each field. A field of another version is an unknown field. A field whose
 //! gate is off is decoded, and then dropped.

@@ -62,7 +62,7 @@ fn type_of(object: &Value) -> TypeId {
         .expect("a known kind")
 }
 
-/// An object as it is stored.
+/// Parses a test document into an object in its stored form.
 fn stored(text: &str) -> Value {
     let mut object = parse_json(text.as_bytes()).expect("JSON").value;
     let id = type_of(&object);

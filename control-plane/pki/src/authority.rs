@@ -104,7 +104,7 @@ impl Authority {
         &self.0.issuer
     }
 
-    /// The subject in DER, as TLS names acceptable authorities.
+    /// Returns the CA's subject in DER, the form in which TLS lists acceptable authorities.
     pub(super) fn subject(&self) -> Vec<u8> {
         parse(self.der())
             .map(|c| c.subject().as_raw().to_vec())
@@ -271,7 +271,7 @@ pub(super) fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'
         .map(|(_, certificate)| certificate)
 }
 
-/// When the first certificate of a PEM text expires, in seconds since 1970.
+/// Returns the expiry time of the first certificate in a PEM text, in seconds since 1970.
 pub(super) fn end_of(pem: &str) -> Option<u64> {
     let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
     let end = parse(&der)?.validity().not_after.timestamp();

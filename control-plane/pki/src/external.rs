@@ -46,7 +46,7 @@ impl Pki {
         Ok(())
     }
 
-    /// All CAs of clients' certificates, in PEM.
+    /// Returns all CAs that are trusted for client certificates, in PEM.
     pub fn client_ca_pem(&self) -> String {
         self.ca_pem() + self.0.external.lock().client_ca_pem.as_str()
     }

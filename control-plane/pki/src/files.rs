@@ -47,7 +47,7 @@ pub fn write(path: &Path, data: &[u8], mode: u32) -> Result<(), PkiError> {
     write_all(&[(path, data, mode)])
 }
 
-/// Where a kubeconfig goes, and who may read it besides its owner.
+/// The path at which a kubeconfig is written, and who may read it besides its owner.
 #[derive(Clone, Debug)]
 pub struct KubeconfigFile {
     pub path: PathBuf,

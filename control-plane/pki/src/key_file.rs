@@ -1,4 +1,4 @@
-//! The keys in a PEM file, as kube-apiserver finds them for service-account tokens, and the form of a key that clients read.
+//! Reads the service-account token keys of a PEM file as kube-apiserver does, and converts keys to the form that clients can read.
 //!
 //! Upstream: `staging/src/k8s.io/client-go/util/keyutil/key.go`.
 

@@ -169,7 +169,7 @@ struct Shared {
 
 #[derive(Default)]
 struct Issued {
-    /// This machine's node: client and serving certificate.
+    /// The profiles of the client certificate and the serving certificate of this machine's node.
     node: Option<[Profile; 2]>,
     /// The administrator's kubeconfigs, with the server's URL.
     kubeconfigs: Vec<(KubeconfigFile, String)>,
@@ -209,7 +209,7 @@ impl Pki {
         Ok(pki)
     }
 
-    /// Puts the masters' virtual IP into the API server's certificate, while it serves.
+    /// Adds the masters' virtual IP to the API server's certificate, without a restart.
     pub fn set_api_vip(&self, vip: Option<IpAddr>) -> Result<(), PkiError> {
         self.0.issued.lock().api_vip = vip;
         self.renew(SystemTime::now()).map(drop)
@@ -333,8 +333,8 @@ impl Pki {
         }
     }
 
-    /// TLS of the API's port: HTTP/2 and HTTP/1.1, client certificates asked for but not required. Whether a client's
-    /// certificate is valid is decided by [`client_trust`](Self::client_trust), so that a bad one is answered with 401.
+    /// Returns the TLS configuration of the API server's port: HTTP/2 and HTTP/1.1, with client certificates requested but not required.
+    /// [`client_trust`](Self::client_trust) decides whether a client's certificate is valid, so that an invalid one is answered with 401.
     pub fn server_tls_config(
         &self,
         min_version: TlsVersion,
@@ -346,7 +346,7 @@ impl Pki {
         tls::server_config(serving, hints, min_version)
     }
 
-    /// Verifies client certificates.
+    /// Returns the verifier of client certificates.
     pub fn client_trust(&self) -> Result<ClientTrust, PkiError> {
         Ok(self.0.client_trust.clone())
     }
@@ -362,7 +362,7 @@ impl Pki {
         self.0.ca.load().cross().to_owned()
     }
 
-    /// The CA that signs, in DER.
+    /// Returns the certificate of the CA that currently signs, in DER.
     pub fn ca_der(&self) -> CertificateDer<'static> {
         self.0.ca.load().der().clone()
     }
@@ -377,7 +377,7 @@ impl Pki {
         self.0.token_keys.clone()
     }
 
-    /// TLS of the store: among members, and for clients of etcd's API.
+    /// Returns the store's TLS settings, for connections between members and for clients of etcd's API.
     pub fn store_tls(&self) -> Result<StoreTls, PkiError> {
         self.0.store.tls()
     }

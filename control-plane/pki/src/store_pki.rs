@@ -12,7 +12,7 @@ use super::profile::Profile;
 use super::tls::LiveCertificate;
 use super::{PkiConfig, PkiError, files, tls};
 
-/// TLS of the store. Files are replaced before they expire, and read again by members for every connection.
+/// The store's TLS settings. The files are replaced before they expire, and members read them again for every connection.
 #[derive(Clone, Debug)]
 pub struct StoreTls {
     /// The certificate that both sides of a connection between store members present.

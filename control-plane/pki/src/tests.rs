@@ -58,7 +58,7 @@ fn keys_are_private_and_survive_a_restart() {
 }
 
 #[test]
-fn a_leaf_is_issued_again_when_old_or_out_of_date() {
+fn leaf_certificate_is_reissued_when_due_for_renewal_or_its_contents_are_outdated() {
     let dir = tempfile::tempdir().expect("directory");
     let pki = Pki::load_or_create(dir.path(), &config()).expect("created");
     let file = dir.path().join("apiserver.crt");
@@ -116,7 +116,7 @@ fn certificates_issued_with_a_wrong_clock_are_valid_for_a_correct_clock() {
     }
 }
 
-/// The certificate files that are not valid at that time.
+/// Returns the certificate files in `dir` that are not valid at `time`.
 fn refused_at(dir: &Path, time: SystemTime) -> Vec<String> {
     let time = authority::unix_seconds(time) as i64;
     let folders = [dir.to_owned(), dir.join("etcd")];
@@ -143,7 +143,7 @@ fn a_ca_made_with_a_wrong_clock_is_valid_today() {
 }
 
 #[test]
-fn a_certificate_that_an_older_version_issued_into_the_future_is_replaced() {
+fn not_yet_valid_certificate_from_an_older_version_is_replaced() {
     let dir = tempfile::tempdir().expect("directory");
     let pki = Pki::load_or_create(dir.path(), &config()).expect("created");
     let next_year = authority::unix_seconds(SystemTime::now()) + 365 * 86_400;
@@ -333,7 +333,7 @@ async fn shown(acceptor: &TlsAcceptor, pki: &Pki, now: SystemTime) -> Option<Vec
 }
 
 #[tokio::test]
-async fn a_running_server_shows_its_renewed_certificate() {
+async fn running_server_presents_its_renewed_certificate() {
     let dir = tempfile::tempdir().expect("directory");
     let pki = Pki::load_or_create(dir.path(), &config()).expect("created");
     let kubeconfig = dir.path().join("admin.kubeconfig");

@@ -107,7 +107,7 @@ pub(super) fn server_config(
     Ok(Arc::new(config))
 }
 
-/// A listener whose clients must present a certificate of `ca`.
+/// Builds the TLS configuration of a listener whose clients must present a certificate issued by `ca`.
 pub(super) fn mutual_server_config(
     serving: &LiveCertificate,
     ca: &CertificateDer<'_>,

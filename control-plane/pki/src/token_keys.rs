@@ -40,7 +40,7 @@ pub enum KeyError {
     Public,
 }
 
-/// The current keys. Cheap to clone; all clones see a change.
+/// The current keys that sign and verify service-account tokens. Cheap to clone; all clones see a change.
 #[derive(Clone)]
 pub struct TokenKeys(Arc<ArcSwap<KeySet>>);
 
@@ -52,7 +52,7 @@ impl std::fmt::Debug for TokenKeys {
     }
 }
 
-/// Keys, and the tokens that they have verified.
+/// A set of service-account token keys, with a cache of the tokens that they have verified.
 struct KeySet {
     /// The keys, with the signing key first. There is at least one.
     keys: Vec<SigningKey>,
@@ -148,13 +148,13 @@ impl TokenKeys {
         true
     }
 
-    /// The claims of a token that was verified.
+    /// Returns the cached claims of an already verified token, by the token's digest.
     pub fn cached(&self, digest: &[u8; 32]) -> Option<Arc<Claims>> {
         self.0.load().verified.get(digest)
     }
 }
 
-/// Claims by the digest of their token, for tokens whose signature was verified.
+/// A cache of the claims of tokens whose signature was verified, keyed by the token's digest.
 #[derive(Default)]
 struct VerifiedTokens(RwLock<HashMap<[u8; 32], Arc<Claims>>>);
 
@@ -175,7 +175,7 @@ impl VerifiedTokens {
     }
 }
 
-/// The private key with all that is derived from it.
+/// A private key for service-account tokens, with the values derived from it.
 struct SigningKey {
     algorithm: Algorithm,
     header: Header,

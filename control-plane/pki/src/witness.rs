@@ -27,7 +27,8 @@ impl WitnessKey {
         Ok(Self { key, request })
     }
 
-    /// Certificate and key as one PEM text, so that one rename replaces both. None for a certificate of another key.
+    /// Joins the certificate and this key into one PEM text, so that one rename replaces both. Returns `None` if the certificate is for
+    /// another key.
     pub fn with_certificate(&self, certificate: &str) -> Option<String> {
         let der = CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?;
         let leaf = parse(&der)?;
@@ -36,7 +37,7 @@ impl WitnessKey {
     }
 }
 
-/// When the first certificate of a PEM text expires.
+/// Returns the expiry time of the first certificate in a PEM text.
 pub fn not_after(pem: &str) -> Option<SystemTime> {
     Some(UNIX_EPOCH + Duration::from_secs(end_of(pem)?))
 }

@@ -1,4 +1,4 @@
-//! From the decision to the binding: the reservations' tasks, the write, and the rollback where one of them fails.
+//! Binds a pod to its chosen node: runs the reservations' pre-bind tasks, writes the binding, and rolls back if either fails.
 //!
 //! Upstream: `pkg/scheduler/schedule_one.go`.
 
@@ -22,7 +22,7 @@ use crate::scheduler::Shared;
 use crate::state::State;
 
 impl Shared {
-    /// Binds the pod once all `tasks` are done. While they run, the permit is free for others.
+    /// Binds the pod once all pre-bind `tasks` are done. The semaphore permit is released while they run.
     pub async fn bind(
         self: Arc<Self>,
         waiting: Waiting,

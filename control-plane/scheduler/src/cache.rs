@@ -59,17 +59,17 @@ pub struct Cluster {
     nodes: Vec<NodeInfo>,
     by_name: HashMap<String, usize>,
     by_id: HashMap<NodeId, usize>,
-    /// Nodes that do not exist (any more, or yet) but have pods.
+    /// The entries for nodes that have pods assigned but do not exist, because they were deleted or are not yet created.
     lost: HashMap<String, NodeInfo>,
     /// Indexes into `nodes`, in the order in which nodes are evaluated. It is cleared when nodes are added, removed or moved.
     order: Vec<usize>,
-    /// Where each pod is counted, by namespace and name.
+    /// The pods that are counted on a node, each with its node's name, by namespace and pod name.
     placed: HashMap<String, HashMap<String, Placed>>,
     by_label: LabelIndex<Indexed>,
     indexes: RefCell<Indexes>,
     free_ids: Vec<NodeId>,
     next_id: NodeId,
-    /// Counts changes of nodes.
+    /// A counter that increases whenever a node changes.
     version: u64,
     pub images: Images,
     pub namespaces: Namespaces,
@@ -123,13 +123,13 @@ impl Cluster {
         self.by_id.get(&id).map(|at| &self.nodes[*at])
     }
 
-    /// The pod of that name that is counted on a node.
+    /// Returns the pod with this key, if the cache counts it on a node.
     pub fn counted(&self, key: &ObjectKey) -> Option<&Arc<PodInfo>> {
         let (pod, _) = self.placed.get(&key.namespace)?.get(&key.name)?;
         Some(pod)
     }
 
-    /// Whether another pod of that name is counted on a node.
+    /// Returns whether a different pod with the same name as `pod` is counted on a node.
     pub fn has_successor(&self, pod: &PodInfo) -> bool {
         self.counted(&pod.key)
             .is_some_and(|other| other.uid != pod.uid)
@@ -169,7 +169,7 @@ impl Cluster {
         topology
     }
 
-    /// How many pods of the group each node has.
+    /// Returns the number of pods of the group on each node.
     pub fn counts(&self, group: &Group) -> Arc<Counts> {
         let mut indexes = self.indexes.borrow_mut();
         if let Some(counts) = indexes.groups.get(group) {
@@ -204,7 +204,7 @@ impl Cluster {
             .collect()
     }
 
-    /// The weighted terms of pods on nodes that select this pod.
+    /// Returns the weighted affinity terms of existing pods that select `pod`, each with the number of such pods per node.
     pub fn weighted_terms(&self, pod: &PodInfo) -> Vec<(WeightedTerm, Arc<Counts>)> {
         let indexes = self.indexes.borrow();
         let weighted_terms = indexes.weighted_terms.candidates(pod.labels());

@@ -50,7 +50,7 @@ pub enum ConfigurationError {
 }
 
 impl Configuration {
-    /// Reads the text of a file.
+    /// Parses and validates the text of a scheduler configuration file.
     pub fn parse(text: &str) -> Result<Self, ConfigurationError> {
         let document: Document = config_files::single_document(text)?;
         let mut errors = Vec::new();

@@ -1,4 +1,4 @@
-//! The decision about one pod: filters rule nodes out, scores rank the rest, the best wins. Pure, except for the calls of
+//! Chooses the node for one pod: filters rule nodes out, scores rank the rest, and the best node wins. It does no I/O, except for calling
 //! extenders.
 //!
 //! Upstream: `pkg/scheduler/schedule_one.go`.
@@ -111,7 +111,7 @@ pub fn schedule(
     Ok((best.name.clone(), start.wrapping_add(examined + 1)))
 }
 
-/// How many feasible nodes are enough: all of a small cluster, 5 to 50 percent of a large one.
+/// Returns the number of feasible nodes after which the search stops: all nodes of a small cluster, 5 to 50 percent of a large one.
 fn num_feasible_nodes_to_find(total: usize, percentage: Option<usize>) -> usize {
     if total <= MIN_FEASIBLE_NODES {
         return total;
@@ -143,7 +143,7 @@ pub fn rejection_of(
     rejected.or_else(|| filters.rejection(node))
 }
 
-/// Whether the node takes the pod, with and without the pods that are nominated for it.
+/// Returns whether the pod fits on the node, both with and without the pods that are nominated for the node.
 fn fits(
     cycle: Cycle<'_>,
     filters: &Filters<'_>,

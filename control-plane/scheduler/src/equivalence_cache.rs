@@ -35,7 +35,7 @@ pub struct EquivalenceClass {
     args: Arc<Args>,
     /// The cached results, indexed by node ID. `None` if this class caches nothing.
     nodes: Option<Vec<CachedResult>>,
-    /// The reason why no node fit such a pod, with the cluster version for which it holds.
+    /// The reason why no node fit the pods of this equivalence class, with the cluster version for which it holds.
     fit_error: Option<(u64, FitError)>,
 }
 
@@ -101,7 +101,7 @@ impl EquivalenceClass {
         }
     }
 
-    /// Returns the cached reason why no node fits such a pod, if the cluster has not changed since.
+    /// Returns the cached reason why no node fits the pods of this equivalence class, if the cluster has not changed since.
     pub fn fit_error(&self, cluster: &Cluster) -> Option<&FitError> {
         let known = self.fit_error.as_ref();
         known.and_then(|(version, error)| (*version == cluster.version()).then_some(error))
@@ -111,7 +111,7 @@ impl EquivalenceClass {
         self.fit_error = Some((cluster.version(), error.clone()));
     }
 
-    /// Returns whether such a pod fits on the node, calling `compute` on a cache miss.
+    /// Returns whether the pods of this equivalence class fit on the node, calling `compute` on a cache miss.
     pub fn fits(&mut self, node: &NodeInfo, compute: impl FnOnce() -> bool) -> bool {
         let Some(nodes) = &mut self.nodes else {
             return compute();

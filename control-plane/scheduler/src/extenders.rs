@@ -44,7 +44,7 @@ pub struct Extender {
     pub is_ignorable: bool,
 }
 
-/// The paths below the extender's URL, for the calls that it takes.
+/// The URL paths, relative to the extender's URL, of the calls that the extender supports.
 #[derive(Clone, Debug)]
 pub struct Verbs {
     pub filter: Option<String>,
@@ -76,7 +76,7 @@ pub struct Filtered<'a> {
     pub rejected: Vec<(&'a NodeInfo, Rejection)>,
 }
 
-/// The extenders that take a kind of call for this pod, each with its verb.
+/// Returns the extenders that apply to this pod and support the call that `verb` selects, each with the call's path.
 fn called_for<'a>(
     args: &'a Args,
     pod: &'a PodInfo,

@@ -1,4 +1,4 @@
-//! The filters of one pod, prepared, and why they rejected the nodes.
+//! Prepares and runs the filter plugins for one pod, and records why they rejected the nodes.
 //!
 //! Upstream: `pkg/scheduler/framework/runtime`.
 
@@ -25,7 +25,7 @@ pub struct Filters<'a> {
     aborts: Vec<(&'static str, Abort)>,
 }
 
-/// One filter's rejection of one node, or of all.
+/// A filter plugin's rejection of a pod, on one node or on all nodes.
 #[derive(Clone)]
 pub struct PluginRejection {
     pub by: &'static Filter,

@@ -1,4 +1,4 @@
-//! Why no node was found, as users read it.
+//! The user-facing explanation of why a pod fits on no node.
 //!
 //! Upstream: `pkg/scheduler/framework/types.go`.
 
@@ -10,7 +10,7 @@ use crate::framework::{Reason, Rejection};
 use crate::plugins::FILTERS;
 use crate::pod_info::PodInfo;
 
-/// Why no node was found.
+/// The reasons why the scheduler found no node for a pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FitError {
     pub nodes: usize,
@@ -18,7 +18,7 @@ pub struct FitError {
     pub whole: Option<Box<str>>,
     /// The error of a filter that aborted the search. If set, it is the whole message.
     pub aborted: Option<Box<str>>,
-    /// How many nodes gave each reason.
+    /// The number of nodes that rejected the pod for each reason.
     pub reasons: BTreeMap<Reason, usize>,
     /// The message of the PostFilter plugins (preemption and deallocation).
     pub post_filter: String,

@@ -1,8 +1,8 @@
-//! What a plugin is: the types that the tables in `plugins.rs` are made of.
+//! The scheduler's plugin interface: the types of the entries in the tables in `plugins.rs`.
 //!
-//! In a scheduling cycle each filter prepares itself once (PreFilter: it may reject the pod as a whole, or skip it), then checks
-//! nodes one by one; scores rank the feasible nodes; Reserve plugins record the choice and may return work to be done before the
-//! pod is bound (PreBind). Where no node is feasible, PostFilter plugins may preempt. All of it is pure except for the [`Task`]s.
+//! In a scheduling cycle each filter prepares itself once (PreFilter: it may reject the pod as a whole, or skip it), then checks nodes one
+//! by one; scores rank the feasible nodes; Reserve plugins record the choice and may return work to be done before the pod is bound
+//! (PreBind). If no node is feasible, PostFilter plugins may preempt. All of it is pure except for the [`Task`]s.
 //!
 //! Upstream: `pkg/scheduler/framework`.
 
@@ -72,10 +72,10 @@ impl Rejection {
 
 /// A prepared filter that checks one node, which may be a trial copy: see [`NodeInfo::changes`].
 pub type NodeFilter<'a> = Box<dyn Fn(&NodeInfo) -> Result<(), Rejection> + 'a>;
-/// Gives one node a raw score.
+/// A prepared Score plugin, which gives one node a raw score.
 pub type NodeScore<'a> = Box<dyn Fn(&NodeInfo) -> i64 + 'a>;
 
-/// Where a filter puts an error that ends the pod's scheduling cycle: upstream's `Error`.
+/// The cell in which a filter stores an error that aborts the pod's scheduling cycle, like upstream's `Error` status.
 pub type Abort = Rc<OnceCell<String>>;
 
 /// The result of preparing a filter for a pod (PreFilter).
@@ -131,7 +131,7 @@ pub struct Filter {
     pub prepare: for<'a> fn(Cycle<'a>) -> Result<PreFilterResult<'a>, Rejection>,
 }
 
-/// How raw scores become 0 to [`MAX_SCORE`].
+/// The method by which a plugin's raw scores are scaled to the range from 0 to [`MAX_SCORE`].
 pub enum Normalize {
     /// The raw scores are already in range.
     AsIs,
@@ -207,7 +207,7 @@ pub struct PostFilterResult {
     pub task: Option<Task>,
 }
 
-/// A PostFilter plugin, as an entry in its table. The first plugin that has something to do is the last to run.
+/// A PostFilter plugin, as an entry in its table. Once one plugin acts, the later ones are not run.
 pub struct PostFilter {
     pub name: &'static str,
     pub run: for<'a> fn(Cycle<'a>, &Filters<'a>, &Diagnosis<'a>) -> PostFilterResult,

@@ -1,4 +1,4 @@
-//! Which node has which container images.
+//! An index of the container images that each node has.
 //!
 //! Upstream: `pkg/scheduler/backend/cache`.
 

@@ -11,7 +11,7 @@ const BACKLOG: usize = 1024;
 
 type Update<S> = Box<dyn FnOnce(&mut S) + Send>;
 
-/// The state, and the changes that wait for it in the order in which they were sent.
+/// State that one thread owns, with a queue of the changes that other threads have sent for it, in the order of sending.
 pub struct Inbox<S> {
     state: Mutex<S>,
     mail: Mutex<Mail<S>>,

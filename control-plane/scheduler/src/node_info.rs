@@ -1,4 +1,4 @@
-//! A node with the pods that are on it, or are assumed to be soon, and what they take.
+//! A node with its assigned and assumed pods, and the resources that they use.
 //!
 //! Upstream: `pkg/scheduler/framework/types.go`.
 

@@ -119,7 +119,7 @@ pub static FILTERS: &[Filter] = &[
     },
 ];
 
-/// Scores with upstream's default weights.
+/// The Score plugins, with upstream's default weights.
 pub static SCORES: &[Score] = &[
     Score {
         name: "TaintToleration",

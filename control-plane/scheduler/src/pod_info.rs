@@ -157,7 +157,7 @@ fn was_preempted(pod: &Pod) -> bool {
     })
 }
 
-/// Whether two pods of a node may conflict over the volume.
+/// Returns whether the volume is a disk over which two pods on one node may conflict.
 pub fn is_disk(volume: &Volume) -> bool {
     volume.gce_persistent_disk.is_some()
         || volume.aws_elastic_block_store.is_some()

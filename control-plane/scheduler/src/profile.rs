@@ -1,4 +1,4 @@
-//! A profile: the plugins for the pods that ask for one scheduler's name, with weights and settings.
+//! A scheduler profile: the plugins, weights and settings for the pods that request one scheduler name.
 //!
 //! Upstream: `pkg/scheduler/profile`.
 

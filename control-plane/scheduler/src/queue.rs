@@ -141,7 +141,7 @@ impl Queue {
         entry.map(|(waiting, _)| waiting.pod = pod).is_some()
     }
 
-    /// How many pods wait, by upstream's names of its queues.
+    /// Returns the number of waiting pods in each sub-queue, under upstream's queue names.
     pub fn lengths(&self) -> [(&'static str, usize); 4] {
         let (ready, timed) = (self.ready.len(), self.timers.len());
         let asleep = self.asleep.values().map(HashSet::len).sum();

@@ -1,4 +1,4 @@
-//! Ranks the nodes that can take a pod: each plugin gives points, the sum decides.
+//! Ranks the feasible nodes for a pod by the sum of the plugins' scores.
 //!
 //! Upstream: `pkg/scheduler/schedule_one.go`.
 

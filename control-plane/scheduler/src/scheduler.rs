@@ -61,9 +61,9 @@ pub struct Shared {
     pub ends: Mutex<HashMap<String, CancellationToken>>,
 }
 
-/// Runs the scheduler until `shutdown` is cancelled. May be run again later in the same process, with informers of that
-/// term of leadership. Its writes carry `fence`, so that a scheduler that has lost its leadership without knowing cannot
-/// bind anything. `progress` fails while its loop stands still.
+/// Runs the scheduler until `shutdown` is cancelled. It may be run again later in the same process, with the informers of that leadership
+/// term. Its writes carry `fence`, so that a scheduler that has lost its leadership without noticing cannot bind anything. The health check
+/// `progress` fails while the scheduling loop is stalled.
 #[inline(never)] // Boxed, so that this crate compiles it (docs/adr/0002).
 pub fn run(
     backend: Arc<dyn Backend>,

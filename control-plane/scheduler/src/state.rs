@@ -1,4 +1,4 @@
-//! The scheduler's whole state, and its steps without effects.
+//! The scheduler's whole state, and the scheduling steps that change it without doing any I/O.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -43,7 +43,7 @@ pub enum Decision {
         node: String,
         tasks: Vec<(&'static str, Task)>,
     },
-    /// The pod is back in the queue.
+    /// The pod could not be scheduled and was requeued.
     Wait(Arc<PodInfo>, Box<Failure>),
 }
 
@@ -129,7 +129,7 @@ impl State {
         })
     }
 
-    /// The next pod that no plugin holds back.
+    /// Pops the next pod that no PreEnqueue plugin holds back, and returns it with its profile.
     fn next(&mut self, now: Instant) -> Option<(Waiting, Arc<Profile>)> {
         loop {
             let waiting = self.queue.pop(now)?;

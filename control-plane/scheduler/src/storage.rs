@@ -40,7 +40,7 @@ pub use changes::watch;
 pub use pod_claims::PodVolumeClaims;
 pub use sources::not_found;
 
-/// Volumes and who uses them.
+/// The scheduler's state about volumes and claims, and the pods that use them.
 #[derive(Debug, Default)]
 pub struct Storage {
     claims: HashMap<ObjectKey, Arc<PersistentVolumeClaim>>,
@@ -99,7 +99,7 @@ impl Storage {
         self.reserved.release(pod);
     }
 
-    /// How many pods on nodes use the claim.
+    /// Returns the number of assigned pods that use the claim.
     pub fn users(&self, claim: &ObjectKey) -> usize {
         self.in_use.users(claim)
     }

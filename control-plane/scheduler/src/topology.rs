@@ -30,7 +30,8 @@ impl Topology {
         self.numbers.len()
     }
 
-    /// Whether most domains are of nodes that are gone. Each new node may bring a domain of its own.
+    /// Returns whether most topology domains belong only to nodes that were removed. Such domains accumulate because each new node may add
+    /// its own.
     pub fn is_outdated(&self) -> bool {
         self.numbers.len() > 2 * self.of_node.len() + 16
     }

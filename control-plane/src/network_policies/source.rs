@@ -55,7 +55,7 @@ impl Source {
         }
     }
 
-    /// Applies all that the caches have reported by now.
+    /// Applies all pending watch events to the state, and returns the change to send to the nodes.
     pub(super) async fn drain(&mut self) -> Result<Change, Status> {
         let had_policies = !self.state.policies.is_empty();
         let mut updates = Vec::new();

@@ -1,4 +1,4 @@
-//! What `kubectl get` prints of a custom resource: the columns that its CRD declares.
+//! The columns that `kubectl get` prints for a custom resource, as its CRD declares them.
 //!
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/registry/customresource/tableconvertor`.
 
@@ -32,7 +32,7 @@ pub struct Columns {
     paths: Box<[JsonPath]>,
 }
 
-/// The published descriptions about a field of every object's metadata.
+/// Returns the published OpenAPI description of a field of `ObjectMeta`.
 fn metadata_description(field: &str) -> Box<str> {
     let known = field_description("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta", field);
     known.unwrap_or_default().into()
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn without_columns_the_age_is_shown() {
+    fn crd_without_printer_columns_shows_the_age_column() {
         let columns = Columns::new(&[]);
         let names: Vec<&str> = columns.headings().iter().map(|h| &*h.name).collect();
         assert_eq!(names, ["Name", "Age"]);

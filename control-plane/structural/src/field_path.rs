@@ -1,4 +1,4 @@
-//! Paths to fields as rules and selectable fields name them: `.spec.name`, `.spec.labels['a.b']`.
+//! Resolves the field paths that CEL rules and selectable fields use, such as `.spec.name` and `.spec.labels['a.b']`.
 //!
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apiserver/schema/cel/validation.go`.
 

@@ -3,7 +3,7 @@
 use api_machinery::{go_json, go_value};
 use serde_json::Value;
 
-/// Go's `%v` of a float.
+/// Formats a float like Go's `%v`.
 pub(crate) fn float_text(number: f64) -> String {
     let size = number.abs();
     if size == 0.0 || (1e-4..1e21).contains(&size) {
@@ -25,7 +25,7 @@ pub(crate) fn sorted_json(value: &Value) -> String {
     go_json(&sorted)
 }
 
-/// A value as upstream prints it into a cell of text.
+/// Formats a value as upstream prints it in a text cell of a table.
 pub(crate) fn printed(value: &Value) -> String {
     match value {
         Value::Null => "<no value>".to_owned(),

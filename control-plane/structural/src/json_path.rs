@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_followed_as_kubectl_follows_them() {
+    fn json_paths_match_the_same_values_as_in_kubectl() {
         for (path, expected) in [
             (".l[0].x", json!(["p"])),
             (".l[-1].x", json!(["r"])),

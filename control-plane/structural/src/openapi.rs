@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn openapi_v2_omits_what_would_mislead_its_readers() {
+    fn openapi_v2_omits_schema_parts_that_its_clients_would_misinterpret() {
         let found = published(
             json!({"type": "object", "required": ["a", "b"], "properties": {
                 "a": {"type": "string", "nullable": true},

@@ -15,7 +15,7 @@ pub(crate) enum Additional<'v> {
 }
 
 impl<'v> Props<'v> {
-    /// The value of a keyword; null is unset.
+    /// Returns the value of the schema keyword `name`. A null counts as unset.
     pub(crate) fn get(self, name: &str) -> Option<&'v Value> {
         self.0.get(name).filter(|value| !value.is_null())
     }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 /// The placeholder for `spec.replicas` in a Scale whose object has no replica count.
 const UNSET: i64 = i32::MIN as i64;
 
-/// Paths of a `scale` subresource.
+/// The paths in a custom resource to which its `scale` subresource is mapped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Scale {
     /// The path of the desired replica count in the object, such as `.spec.replicas`.

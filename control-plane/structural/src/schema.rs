@@ -38,7 +38,7 @@ pub(crate) use lazy::Schemas;
 pub use need::Need;
 pub(crate) use path::EMPTY_PATH;
 
-/// The schema of one version. Clones share it.
+/// The compiled schema of one version of a CRD. Clones share it.
 #[derive(Debug, Clone)]
 pub struct Schema {
     /// The schemas of all versions of the CRD.

@@ -275,7 +275,7 @@ mod tests {
     const NOW: Timestamp = Timestamp::UNIX_EPOCH;
 
     #[test]
-    fn free_names_are_accepted_at_once() {
+    fn crd_names_without_conflicts_are_accepted_at_once() {
         let names = json!({"plural": "widgets", "singular": "widget", "kind": "Widget", "listKind": "WidgetList"});
         let mut object = crd(names.clone());
         let status = next_status(&object, [], NOW).expect("it has none");

@@ -214,7 +214,7 @@ fn validate_approval(object: &Value, old: Option<&Value>, errors: &mut FieldErro
     }
 }
 
-/// Messages for the user's `Warning` headers.
+/// Returns the warnings about a new or updated CRD, for the response's `Warning` headers.
 pub fn crd_warnings(object: &Value, old: Option<&Value>) -> Vec<String> {
     let known = old.map(unknown_formats).unwrap_or_default();
     unknown_formats(object)

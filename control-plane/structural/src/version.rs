@@ -98,7 +98,7 @@ impl Version {
         }
     }
 
-    /// Messages for the user's `Warning` headers about a new or changed object.
+    /// Returns the warnings about a new or updated custom resource, for the response's `Warning` headers.
     pub fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
         let known: Vec<&str> = old.map_or_else(Vec::new, |old| old.finalizers().collect());
         let mut added: Vec<&str> = object

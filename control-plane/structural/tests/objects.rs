@@ -4,7 +4,7 @@ use api_machinery::{FieldErrors, strict_decoding_message};
 use serde_json::{Value, json};
 use structural::Crd;
 
-/// A kind whose `spec` has these properties; those of `v2` are its own.
+/// Builds a CRD whose `spec` has these properties. Its version `v2` has different properties.
 fn crd(properties: &Value) -> Crd {
     let schema = |properties: Value| {
         let spec = json!({"type": "object", "properties": properties});

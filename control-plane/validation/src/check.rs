@@ -1,4 +1,4 @@
-//! How tests call a strategy: an object goes in as a client sends it, errors come out as text.
+//! Test helpers that run a REST strategy on an object as a client sends it, and return the errors as text.
 
 use api_machinery::FieldErrors;
 use serde_json::Value;
@@ -26,7 +26,7 @@ pub(super) fn updated(strategy: &dyn RestStrategy, mut object: Value, old: &Valu
     errors.iter().map(ToString::to_string).collect()
 }
 
-/// An object as it is stored when it is created.
+/// Returns the object as the strategy would store it on creation.
 pub(super) fn stored(strategy: &dyn RestStrategy, mut object: Value) -> Value {
     strategy.default(&mut object);
     strategy.prepare_create(&mut object);

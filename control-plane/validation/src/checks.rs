@@ -1,4 +1,4 @@
-//! Checks that many kinds share, in upstream's words.
+//! Validation checks that many kinds share, with upstream's messages.
 //!
 //! Upstream: `pkg/apis/core/validation/validation.go`.
 

@@ -75,7 +75,7 @@ fn by(field: &'static str) -> impl Fn(&Value) -> Value {
     move |element| element.get(field).cloned().unwrap_or_else(|| "".into())
 }
 
-/// The flag in a field; none where it is unset.
+/// Returns the boolean value of `field`, or `None` if it is unset.
 fn flag(object: &Value, field: &str) -> Option<bool> {
     object.get(field).and_then(Value::as_bool)
 }

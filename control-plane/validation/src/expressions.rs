@@ -1,6 +1,6 @@
-//! Expressions that admission evaluates: in policies, and as match conditions of policies and webhooks.
+//! Compiles the CEL expressions that admission evaluates: those in policies, and the match conditions of policies and webhooks.
 //!
-//! Validation compiles them to find errors, admission to run them: both do it here.
+//! Validation uses this module to find errors in them, and admission to run them.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/cel`.
 
@@ -39,7 +39,7 @@ impl CompileError {
     }
 }
 
-/// Records which of the variables that are expensive to compute the expressions read.
+/// Records which of the expensive variables are read by the CEL expressions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UsedVariables {
     pub request: bool,

@@ -1,4 +1,4 @@
-//! Whether a certificate and a private key belong together, in the words of Go's TLS library.
+//! Checks that a certificate and a private key belong together, with the error messages of Go's TLS library.
 
 use rustls::SignatureAlgorithm;
 use rustls::crypto::aws_lc_rs::sign::any_supported_type;

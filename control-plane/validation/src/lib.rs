@@ -169,7 +169,7 @@ pub trait RestStrategy: Send + Sync {
         Vec::new()
     }
 
-    /// Messages for the user's `Warning` headers.
+    /// Returns the warnings about a new or updated object, for the response's `Warning` headers.
     fn warnings(&self, _object: &Value, _old: Option<&Value>) -> Vec<String> {
         Vec::new()
     }
@@ -443,7 +443,8 @@ mod tests {
         }
     }
 
-    /// Decoding adds a null that claims stored by an older version lack. That must not count as a change.
+    /// Checks that a PersistentVolumeClaim stored by an older version does not count as changed, although decoding adds a null that it
+    /// lacks.
     #[test]
     fn object_stored_in_an_older_form_does_not_count_as_changed() {
         let source = json!({"kind": "PersistentVolumeClaim", "name": "a"});

@@ -21,7 +21,7 @@ pub(super) use spec::volume_spec;
 use warnings::{MOUNT_OPTIONS, warnings};
 
 const PHASE_TIME: [&str; 2] = ["status", "lastPhaseTransitionTime"];
-/// Sources that can be mounted with options from an annotation.
+/// The volume sources that accept mount options from an annotation.
 const WITH_MOUNT_OPTIONS: [&str; 13] = [
     "gcePersistentDisk",
     "awsElasticBlockStore",

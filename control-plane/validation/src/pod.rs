@@ -102,7 +102,7 @@ impl RestStrategy for Pod {
     }
 }
 
-/// Restores the pod-level resources that an update leaves out, as a client does that does not know them.
+/// Restores the pod-level resources that an update omits, as older clients that do not know the field do.
 pub(super) fn keep_pod_level_resources(pod: &mut Value, old: &Value) {
     if let Some(resources) = old.field(&["spec", "resources"])
         && features::enabled(Gate::PodLevelResourcesFixDefaulting)

@@ -89,7 +89,8 @@ fn drop_old_annotations(holder: &mut Value) {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Moment {
     Decoding,
-    /// After admission, which may add containers. This is the moment with `PodLevelResourcesFixDefaulting`.
+    /// Defaults are applied on creation, after admission, which may add containers. This applies if the gate
+    /// `PodLevelResourcesFixDefaulting` is on.
     Creation,
 }
 
@@ -98,8 +99,8 @@ pub fn default_pod_level_resources(pod: &mut Value) {
     whole_pod(pod, Moment::Creation);
 }
 
-/// Defaults the pod-level resources, if this is the moment. Missing requests are derived from the containers' requests and the pod's limits,
-/// and missing limits from the containers' limits.
+/// Defaults the pod-level resources, if `moment` is the stage at which the feature gates apply them. Missing requests are derived from the
+/// containers' requests and the pod's limits, and missing limits from the containers' limits.
 fn whole_pod(pod: &mut Value, moment: Moment) {
     let of = |pod: &'_ Value, list: &str| quantities(pod.field(&["spec", "resources", list]));
     let mut requests = of(pod, "requests");
@@ -299,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn fixed_pod_level_defaults_come_at_creation_and_include_limits() {
+    fn with_the_fix_gate_pod_level_defaults_are_applied_at_creation_and_include_limits() {
         features::set(features::current().with(Gate::PodLevelResourcesFixDefaulting, true));
         let container = |limits: Value| json!({"name": "c", "resources": {"limits": limits}});
         let stated = json!({"requests": {"cpu": "3"}});

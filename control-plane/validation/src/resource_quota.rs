@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_above_limits_are_warned_of() {
+    fn quota_with_requests_above_its_limits_causes_a_warning() {
         let warnings = |hard: Value| ResourceQuota.warnings(&quota(json!({"hard": hard})), None);
         assert_eq!(
             warnings(json!({"cpu": "2", "limits.cpu": "1"})),

@@ -1,4 +1,4 @@
-//! Service accounts.
+//! The REST strategy of ServiceAccounts.
 //!
 //! Upstream: `pkg/registry/core/serviceaccount`.
 

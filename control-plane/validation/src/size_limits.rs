@@ -71,7 +71,7 @@ fn limits_of(group: &str, kind: &str) -> (&'static [&'static str], &'static [Lim
     }
 }
 
-/// Rejects an object that is past a limit. A stored one may stay past it, but not grow.
+/// Rejects an object that exceeds a size limit. A stored object that already exceeds the limit may be updated, but may not grow.
 pub fn check_size_limits(
     group: &str,
     kind: &str,
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stored_object_may_stay_past_a_limit_but_not_grow() {
+    fn stored_object_over_a_size_limit_may_be_updated_but_not_grow() {
         let job =
             |count| json!({"spec": {"template": {"spec": {"containers": vec![json!({}); count]}}}});
         for (new, old, is_accepted) in [

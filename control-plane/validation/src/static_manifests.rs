@@ -23,7 +23,7 @@ pub fn reserved_name_error(group: &str, name: &str) -> Option<FieldError> {
         .then(|| FieldError::invalid(&FieldPath::root("metadata.name"), name, why))
 }
 
-/// Returns the warning for an object with such a name that was created while the gate was off.
+/// Returns the warning for an object with a reserved name that was created while the feature gate was off.
 pub fn reserved_name_warning(group: &str, name: &str) -> Option<String> {
     why_reserved(group, name).map(|why| format!("metadata.name: {why}"))
 }
@@ -34,7 +34,7 @@ mod tests {
     use crate::ADMISSION;
 
     #[test]
-    fn the_suffix_is_reserved_in_the_admission_group_while_the_gate_is_on() {
+    fn static_manifest_suffix_is_reserved_in_the_admission_group_while_its_gate_is_on() {
         for (is_on, group, name, fails, warns) in [
             (true, ADMISSION, "a.static.k8s.io", true, true),
             (false, ADMISSION, "a.static.k8s.io", false, true),

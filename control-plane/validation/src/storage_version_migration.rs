@@ -97,7 +97,7 @@ mod tests {
     use crate::check::{created, updated};
 
     #[test]
-    fn migration_names_one_resource_for_good() {
+    fn storage_version_migration_needs_a_valid_resource_that_is_immutable() {
         let of =
             |resource: &str| json!({"spec": {"resource": {"group": "", "resource": resource}}});
         assert_eq!(created(&StorageVersionMigration, of("secrets")), [""; 0]);

@@ -15,7 +15,7 @@ pub enum NameFormat {
     LongName,
     /// At most 63 characters of `[a-z0-9-]`.
     DnsLabel,
-    /// Anything that can stand in a path: not `.`, `..`, and without `/` and `%`.
+    /// Any name that is valid as a URL path segment: not `.` or `..`, and without `/` and `%`.
     PathSegment,
     /// An IP address in canonical form.
     IpAddress,
@@ -48,7 +48,7 @@ pub enum GenerationPolicy {
 pub struct StrategyOptions {
     /// A PUT to a name that does not exist creates it.
     pub creates_on_update: bool,
-    /// A PUT without resourceVersion replaces whatever is there.
+    /// Whether a PUT without a resourceVersion replaces the stored object unconditionally.
     pub updates_unconditionally: bool,
     /// A finished delete returns the object and not a `Status`.
     pub returns_deleted: bool,

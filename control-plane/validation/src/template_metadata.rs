@@ -1,4 +1,4 @@
-//! The metadata in a template of claims: labels and annotations, and nothing else.
+//! Validation of the metadata of a claim template, which may have only labels and annotations.
 //!
 //! Upstream: `pkg/apis/core/validation/validation.go`.
 

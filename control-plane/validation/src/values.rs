@@ -37,7 +37,7 @@ pub(super) fn set(object: &mut Value, field: &str, value: impl Into<Value>) {
     }
 }
 
-/// The field's value if it has one.
+/// Returns a mutable reference to the value at `path`, if it is set.
 pub(super) fn get_mut<'v>(object: &'v mut Value, path: &[&str]) -> Option<&'v mut Value> {
     path.iter()
         .try_fold(object, |value, step| {
@@ -46,7 +46,7 @@ pub(super) fn get_mut<'v>(object: &'v mut Value, path: &[&str]) -> Option<&'v mu
         .filter(|value| !value.is_null())
 }
 
-/// The map in `field`, made where it is missing.
+/// Returns the map in `field`, creating it if it is missing.
 pub(super) fn map_in<'v>(object: &'v mut Value, field: &str) -> Option<&'v mut Value> {
     fill(object, field, Map::new());
     get_mut(object, &[field])
@@ -60,7 +60,7 @@ pub(super) fn each<'v>(object: &'v mut Value, field: &str) -> impl Iterator<Item
         .flatten()
 }
 
-/// Copies to the map in the field `to` the entries of the map in `from` that it lacks.
+/// Copies the entries of the map in the field `from` to the map in the field `to`, without overwriting existing entries.
 pub(super) fn fill_entries(object: &mut Value, from: &str, to: &str) {
     let Some(source) = object.map(&[from]).filter(|map| !map.is_empty()).cloned() else {
         return;

@@ -50,7 +50,7 @@ fn image_volume_of_a_template_needs_a_reference() {
 }
 
 #[test]
-fn status_of_a_pod_may_name_a_large_uid() {
+fn container_status_may_report_a_uid_above_the_int32_range_since_1_37() {
     let mut pod = pod(json!({}));
     pod["status"] = json!({"containerStatuses": [{"name": "c", "user": {"linux": {"uid": u32::MAX, "gid": 0}}}]});
     check(
@@ -102,7 +102,7 @@ fn autoscaler_may_scale_to_zero() {
 }
 
 #[test]
-fn errors_of_storage_kinds_name_the_right_field_and_limit() {
+fn csi_driver_and_volume_attachment_errors_name_the_right_field_and_limit_since_1_37() {
     let driver = |attach: bool| json!({"spec": {"attachRequired": attach}});
     let errors = || {
         updated(
@@ -123,7 +123,7 @@ fn errors_of_storage_kinds_name_the_right_field_and_limit() {
 }
 
 #[test]
-fn devices_need_countable_ranges_and_names_with_one_slash() {
+fn negative_capacity_ranges_and_attribute_names_with_two_slashes_are_rejected_since_1_37() {
     let errors = |device: &Value| {
         let spec = json!({"driver": "a.io", "nodeName": "n", "pool": {"name": "p", "resourceSliceCount": 1}, "devices": [device]});
         created(
@@ -168,7 +168,7 @@ fn warnings_of_a_replication_controller_describe_its_new_template() {
 }
 
 #[test]
-fn webhook_that_names_a_review_gets_a_warning() {
+fn webhook_rule_that_names_token_reviews_causes_a_warning_since_1_37() {
     let rules = json!([{"apiGroups": ["*"], "resources": ["*"]}, {"apiGroups": ["*"], "resources": ["tokenreviews"]}]);
     let strategy = strategy_for(
         "admissionregistration.k8s.io",

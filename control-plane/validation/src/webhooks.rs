@@ -18,7 +18,7 @@ use super::webhook_client::client_config;
 use super::webhook_rules::rule_with_operations;
 use crate::expressions::ExpressionCompiler;
 
-/// Versions of AdmissionReview that this server speaks.
+/// The versions of AdmissionReview that this server supports.
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const NO_SIDE_EFFECTS: [&str; 2] = ["None", "NoneOnDryRun"];
 const SIDE_EFFECTS: [&str; 4] = ["None", "NoneOnDryRun", "Some", "Unknown"];

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_cache_is_bounded() {
+    async fn webhook_response_cache_is_bounded() {
         let cache = ResponseCache::default();
         for number in 0..=ENTRIES_LIMIT {
             cache

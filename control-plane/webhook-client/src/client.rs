@@ -91,7 +91,7 @@ pub(crate) async fn send_with_limit(
     Ok(body)
 }
 
-/// Fetches documents, only by HTTPS. Cheap to clone.
+/// An HTTP client that fetches documents only over HTTPS. Cheap to clone.
 #[derive(Clone)]
 pub struct HttpsClient(Client);
 

@@ -34,7 +34,7 @@ pub struct ExtenderTls {
     ca_data: String,
 }
 
-/// Posts JSON below one URL. Cheap to clone.
+/// The HTTP client of a scheduler extender, which posts JSON to paths under one URL prefix. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ExtenderClient {
     client: Client,

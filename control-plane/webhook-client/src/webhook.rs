@@ -39,7 +39,7 @@ struct Shared {
 }
 
 impl Webhook {
-    /// Reads the kubeconfig, and connects to nothing yet.
+    /// Creates a webhook client from a kubeconfig file, without connecting yet.
     pub fn load(kubeconfig: &Path) -> Result<Self, ConfigError> {
         let shared = Arc::new(Shared {
             kubeconfig: kubeconfig.to_owned(),
@@ -87,7 +87,7 @@ impl Webhook {
         outcome
     }
 
-    /// Why the last review failed, if it did so lately.
+    /// Returns the error of the last call to the webhook, if that call failed recently.
     pub fn failure(&self) -> Option<CallError> {
         let (at, error) = self.shared.failure.lock().clone()?;
         (at.elapsed() < FAILURE_TTL).then_some(error)

@@ -72,7 +72,7 @@ pub struct ClusterSettings {
     pub api_vip: Option<IpAddr>,
     /// The IANA name of the time zone of CronJobs without `spec.timeZone`.
     pub cron_time_zone: String,
-    /// A flag sets it only for a new cluster. `xebec cluster kubernetes-version` changes it.
+    /// The cluster's version of Kubernetes. A flag sets it only for a new cluster; `xebec cluster kubernetes-version` changes it later.
     pub kubernetes_version: KubernetesVersion,
     pub feature_gates: Switches,
 }

@@ -10,7 +10,7 @@ pub const PROBES: u16 = 8473;
 pub const WIREGUARD: u16 = 51820;
 
 impl NetworkBackend {
-    /// The port that must be open between the nodes' own addresses.
+    /// Returns the UDP port of this backend's tunnel, which must be open between the nodes' own addresses, if it uses one.
     pub fn tunnel_port(self) -> Option<u16> {
         match self {
             Self::Auto | Self::Vxlan => Some(VXLAN),

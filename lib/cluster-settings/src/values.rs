@@ -121,7 +121,8 @@ pub(crate) fn range_text<T: std::fmt::Display>(range: &RangeInclusive<T>) -> Str
     format!("{}-{}", range.start(), range.end())
 }
 
-/// Checks the syntax only, so that whatever a cluster has stored stays readable. Unknown names are ignored.
+/// Parses the cluster's settings from their text values. It checks only the syntax, so that whatever a cluster has stored stays readable.
+/// Unknown names are ignored.
 impl TryFrom<Values> for ClusterSettings {
     type Error = Invalid;
 

@@ -73,7 +73,7 @@ impl Schedule {
         &self.zone
     }
 
-    /// The first time after `from`; none for a schedule such as the 31st of February.
+    /// Returns the first time after `from` at which the schedule fires, or `None` if it never does, as for the 31st of February.
     pub fn after(&self, from: Timestamp) -> Option<Timestamp> {
         let mut at = Timestamp::from_second(from.as_second()).ok()?;
         let fields = match &self.rule {

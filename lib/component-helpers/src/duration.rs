@@ -4,7 +4,7 @@ use jiff::SignedDuration;
 
 use crate::go_quote;
 
-/// Nanoseconds in each unit.
+/// The units of a Go duration, each with its length in nanoseconds.
 const UNITS: [(&str, i128); 8] = [
     ("ns", 1),
     ("us", 1_000),
@@ -148,7 +148,7 @@ fn strfmt_scale(unit: &str) -> Option<i64> {
     found.map(|(.., scale)| *scale)
 }
 
-/// The leading digits, and the rest.
+/// Splits a text into its leading digits and the rest.
 fn digits(text: &str) -> (&str, &str) {
     text.split_at(text.bytes().take_while(u8::is_ascii_digit).count())
 }

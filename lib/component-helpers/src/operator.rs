@@ -62,7 +62,7 @@ impl Operator {
     }
 }
 
-/// The label and the only value, if both are integers.
+/// Parses the label's value and the requirement's single value as integers. Returns `None` unless both are integers.
 fn integers<'v>(
     label: Option<&str>,
     mut values: impl Iterator<Item = &'v str>,

@@ -29,7 +29,7 @@ impl QosClass {
     }
 }
 
-/// The class in the pod's status, else the computed one.
+/// Returns the QoS class in the pod's status, or computes it if the status has none.
 pub fn pod_qos(pod: &impl PodView) -> QosClass {
     match pod.qos_class() {
         None | Some("") => compute_pod_qos(pod),
@@ -73,7 +73,8 @@ fn sums(pod: &impl PodView, field: Field) -> ([Quantity; 2], bool) {
     (sums, complete)
 }
 
-/// Returns whether `spec.resources` decides the class of a pod that has it. Without the gate it does so even if it is empty.
+/// Returns whether a pod's `spec.resources` determines its QoS class. If the gate `PodLevelResourcesFixKubeletQOSClass` is off, it does so
+/// even if it is empty.
 fn pod_level_decides(pod: &impl PodView) -> bool {
     let lists = [Field::Requests, Field::Limits].map(|field| pod.pod_level(field));
     let mut names = lists.iter().flatten().flat_map(|list| list.keys());
@@ -110,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_pod_level_resources_decide_the_class_only_without_the_fix() {
+    fn empty_pod_level_resources_decide_the_qos_class_only_while_the_fix_gate_is_off() {
         let pod = json!({"spec": {"resources": {}, "containers": [{"resources": {"requests": {"cpu": "1"}}}]}});
         for (is_fixed, expected) in [(false, "BestEffort"), (true, "Burstable")] {
             features::set(

@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn amounts_beyond_64_bits_of_thousandths_are_whole() {
+    fn quantities_whose_milli_value_overflows_64_bits_count_as_whole_numbers() {
         let is_whole = |text| Quantity::parse(text).expect("valid").is_whole();
         assert_eq!(["2", "10P", "8Ei", "1e40"].map(is_whole), [true; 4]);
         assert_eq!(

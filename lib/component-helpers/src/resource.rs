@@ -112,7 +112,7 @@ pub fn add(sum: &mut ResourceList, other: &ResourceList) {
     }
 }
 
-/// Raises `max` to `other`, resource by resource.
+/// Raises each resource in `max` to at least its amount in `other`.
 pub fn raise(max: &mut ResourceList, other: &ResourceList) {
     for (resource, amount) in other {
         if max.get(resource).is_none_or(|current| current < amount) {

@@ -20,7 +20,7 @@ pub fn is_extended_resource_name(name: &str) -> bool {
         && is_word(last, b"-_.")
 }
 
-/// Whether the text begins and ends with a letter or digit, and has only those and `inner` in between.
+/// Returns whether the text begins and ends with a letter or digit, and has only letters, digits and the bytes of `inner` in between.
 fn is_word(text: &str, inner: &[u8]) -> bool {
     let bytes = text.as_bytes();
     let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || inner.contains(byte);

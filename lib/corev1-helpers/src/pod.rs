@@ -46,7 +46,7 @@ impl<'a> TypedPod<'a> {
         }
     }
 
-    /// The limits for which a request must be filled in.
+    /// Returns the limits of the resources that have no request, from which the missing requests are defaulted.
     fn limits_without_request(
         &self,
         resources: &ResourceRequirements,

@@ -29,7 +29,7 @@ const REPEAT_DELAY: Duration = Duration::from_secs(1);
 const SLOW_REPEAT_DELAY: Duration = Duration::from_secs(30);
 const BURST: u32 = 25;
 
-/// The hash of what the occurrences of one event have in common.
+/// The identity of an event series: a hash of the fields that all its occurrences share.
 pub(super) type SeriesId = u64;
 /// The hash of the object that an event is about.
 pub(super) type ObjectId = u64;
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn repeats_are_written_less_often_until_they_pause() {
+    fn repeated_event_is_written_less_often_and_starts_a_new_series_after_a_pause() {
         let mut correlator = Correlator::new();
         let mut repeat = |minute| {
             let Observed::WriteAfter(id, delay) = correlator.observe(occurrence(0, 0, minute))

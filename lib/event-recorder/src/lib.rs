@@ -17,7 +17,7 @@ use serde_json::Value;
 
 pub use writer::{DROP_REASONS, Writer};
 
-/// Normal or Warning.
+/// The type of an Event: Normal or Warning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum EventType {
     Normal,

@@ -1,4 +1,4 @@
-//! What upstream says about a feature gate in each version.
+//! The stage, default and lock state of a feature gate in each version of Kubernetes, as upstream defines them.
 
 use crate::{Gate, KubernetesVersion};
 
@@ -15,7 +15,7 @@ pub enum Stage {
 pub struct Spec {
     pub stage: Stage,
     pub default: bool,
-    /// Whether upstream refuses the other value.
+    /// Whether the gate is locked to its default, so that upstream rejects the opposite value.
     pub locked: bool,
 }
 

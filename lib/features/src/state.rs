@@ -1,4 +1,4 @@
-//! A version with the state of each gate, and the one that holds for this process.
+//! The features of a Kubernetes version (the state of each gate), and the global features of this process.
 
 use std::fmt;
 use std::sync::{PoisonError, RwLock};
@@ -15,7 +15,7 @@ pub struct Features {
 }
 
 impl Features {
-    /// Returns the defaults of `version`.
+    /// Returns the features of `version` with every gate at its default.
     pub const fn of(version: KubernetesVersion) -> Self {
         let mut features = Self {
             version,

@@ -1,4 +1,4 @@
-//! The items of `--feature-gates`, and which of them Xebec can obey.
+//! Parses the items of `--feature-gates`, and checks which of them Xebec supports.
 //!
 //! Upstream: `Set` in `component-base/featuregate/feature_gate.go`.
 
@@ -8,13 +8,13 @@ use std::str::FromStr;
 
 use crate::{Features, Gate, KubernetesVersion, Verdict};
 
-/// Gates that are switched on in order to forbid something.
+/// The feature gates that enable a restriction rather than a capability.
 const RESTRICTING: [Gate; 2] = [
     Gate::KubeletRegistrationGetOnExistsOnly,
     Gate::ManifestBasedAdmissionControlConfig,
 ];
 
-/// Gates that are off whenever the gate that they need, which is the second of the pair, is off.
+/// Pairs of a feature gate and the gate that it depends on. The first is off whenever the second is off.
 const DEPENDENT: [(Gate, Gate); 1] =
     [(Gate::ClusterTrustBundleProjection, Gate::ClusterTrustBundle)];
 
@@ -119,7 +119,7 @@ impl Switch {
         self.check(KubernetesVersion::NEWEST)
     }
 
-    /// Returns whether the effect of this item depends on the cluster, which must therefore be told of it.
+    /// Returns whether the effect of this feature gate setting depends on the cluster, so that it must be set for the whole cluster.
     pub fn concerns_the_cluster(&self) -> bool {
         let mut versions = KubernetesVersion::SUPPORTED.into_iter();
         self.check_any().is_ok()
@@ -153,7 +153,7 @@ impl Gate {
 pub struct Switches(BTreeMap<Gate, bool>);
 
 impl Switches {
-    /// Returns the features of `version` with those of the values that it allows.
+    /// Returns the features of `version`, with each configured gate value applied if that version allows it.
     pub fn features(&self, version: KubernetesVersion) -> Features {
         let allowed = self
             .0
@@ -170,7 +170,7 @@ impl Switches {
     }
 }
 
-/// Keeps the last item of each gate that can be switched.
+/// Collects the settings of the switchable gates. If a gate is listed several times, the last value wins.
 impl FromIterator<Switch> for Switches {
     fn from_iter<I: IntoIterator<Item = Switch>>(items: I) -> Self {
         let values = items.into_iter();
@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_that_holds_is_accepted_and_the_others_are_rejected_by_name() {
+    fn supported_feature_gate_values_are_accepted_and_others_are_rejected_naming_the_gate() {
         for (item, expected) in [
             ("ImageVolume=true", None),
             (" kube:WatchList = True", None),
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gate_is_switched_off_with_the_gate_that_it_needs() {
+    fn disabling_a_gate_also_disables_the_gates_that_depend_on_it() {
         let switches = Switches::from_iter(Switch::list("ClusterTrustBundle=false").flatten());
         let features = switches.features(KubernetesVersion::NEWEST);
         assert!(!features.enabled(Gate::ClusterTrustBundleProjection));

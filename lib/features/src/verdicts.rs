@@ -9,7 +9,7 @@ pub enum Verdict {
     Has,
     /// Xebec has the feature, and all of its code obeys the gate in each version that has the gate.
     Switchable,
-    /// As `Switchable`, but only in the versions where the gate is on by default. Earlier ones lack the feature's kinds or fields.
+    /// Like `Switchable`, but only in the versions where the gate is on by default. Earlier versions lack the feature's kinds or fields.
     SwitchableOff,
     Lacks,
     /// The gate chooses between implementations in upstream's code, and clients see no difference.
@@ -227,7 +227,7 @@ mod tests {
     use crate::KubernetesVersion;
 
     #[test]
-    fn each_gate_that_is_on_has_one_verdict() {
+    fn every_gate_that_is_on_by_default_has_exactly_one_row_in_the_support_table() {
         let rows = |gate: Gate| VERDICTS.iter().filter(|row| row.0 == gate).count();
         for gate in Gate::ALL.iter().copied() {
             let mut versions = KubernetesVersion::SUPPORTED.into_iter();

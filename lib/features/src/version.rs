@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[serde(try_from = "String", into = "String")]
 pub struct KubernetesVersion(u32);
 
-/// A text that names no supported version.
+/// The error for a text that names no supported version of Kubernetes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this version of Xebec supports Kubernetes {} to {}, and not {:?}",
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_read_in_the_spellings_of_kubernetes() {
+    fn kubernetes_versions_are_parsed_in_minor_full_and_emulated_version_form() {
         for (text, minor) in [
             ("1.36", Some(36)),
             ("kube=1.36", Some(36)),

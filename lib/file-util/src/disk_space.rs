@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-/// Bytes or inodes of a file system.
+/// The total and free amount of a file system's bytes or inodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     pub total: u64,

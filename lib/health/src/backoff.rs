@@ -34,7 +34,7 @@ impl Backoff {
         self.first.saturating_mul(factor).min(self.max)
     }
 
-    /// Begins again with the first delay.
+    /// Resets the backoff to its initial delay.
     pub fn reset(&mut self) {
         self.failures = 0;
     }

@@ -36,7 +36,7 @@ pub struct Check {
 }
 
 impl Health {
-    /// The check of this name, added if it is new. `fix` is the advice that goes with its failures.
+    /// Returns the health check called `name`, registering it if it is new. `fix` is the advice that is shown when it fails.
     pub fn check(&self, name: &'static str, fix: &'static str) -> Check {
         self.0.send_if_modified(|checks| {
             checks.entry(name).or_default();
@@ -56,7 +56,7 @@ impl Health {
         self.0.borrow().values().flatten().cloned().collect()
     }
 
-    /// Returns when the problems differ from `known`.
+    /// Waits until the set of failing checks differs from `known`.
     pub async fn changed_from(&self, known: &[Problem]) {
         let mut checks = self.0.subscribe();
         // The sender lives in `self`.
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_problem_shows_with_its_fix_until_the_check_passes() {
+    fn failing_check_reports_its_problem_and_advice_until_it_passes() {
         let health = Health::default();
         let disk = health.check("disk", "free some space");
         assert!(health.changed_from(&[]).now_or_never().is_none());

@@ -1,7 +1,8 @@
-//! Errors as text for people.
+//! Formats errors as text for people.
 //!
-//! The Kubernetes client's errors display as `ApiError: MESSAGE: REASON (Status { status: Some(Failure), … })`. Any error can wrap one, so
-//! that dump is removed where text leaves the process: in the log, in health checks, in Events and in a command's last line.
+//! The Kubernetes client's errors display as `ApiError: MESSAGE: REASON (Status { status: Some(Failure), … })`. Any error can wrap such an
+//! error, so that debug dump is removed where text leaves the process: in the log, in health checks, in Events and in a command's last
+//! line.
 
 use std::borrow::Cow;
 use std::error::Error;

@@ -61,7 +61,7 @@ impl Component {
         Family::new(self, name, help, labels, buckets)
     }
 
-    /// Calls `write` at each scrape, as long as the result lives.
+    /// Registers a callback that writes metrics at each scrape, until the returned `Collector` is dropped.
     pub fn collect(self, write: impl Fn(&mut Page) + Send + Sync + 'static) -> Collector {
         let write: Arc<Write> = Arc::new(write);
         let mut all = COLLECTORS.lock();

@@ -1,4 +1,4 @@
-//! A metric whose label values name things that come and go, such as CRDs. Its series can be freed, for the price of a read lock.
+//! A metric whose label values name objects that can be deleted, such as CRDs. Its series can be freed, at the cost of a read lock.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;

@@ -20,7 +20,7 @@ const RETAINED_BYTES: usize = 16 * 1024;
 struct Buffered<IO> {
     io: IO,
     out: Vec<u8>,
-    /// Bytes of `out` that were written.
+    /// The number of bytes of `out` that were already written to the connection.
     written: usize,
     limit: usize,
 }
@@ -87,7 +87,7 @@ impl<IO: AsyncWrite + Unpin> Cork<IO> {
         Ok(done)
     }
 
-    /// Sends what was held back.
+    /// Flushes the buffered writes to the connection.
     pub fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut buffered = self.0.lock();
         ready!(buffered.poll_write_out(cx))?;
@@ -157,7 +157,7 @@ mod tests {
     const HELD_BYTES: usize = 32 << 10;
 
     #[tokio::test]
-    async fn writes_are_flushed_when_the_work_waits_or_ends() {
+    async fn buffered_writes_are_flushed_when_the_wrapped_future_waits_or_ends() {
         let (io, mut peer) = tokio::io::duplex(2);
         let (mut corked, cork) = cork(io, HELD_BYTES);
         let work = async move {

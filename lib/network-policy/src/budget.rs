@@ -1,4 +1,4 @@
-//! Limits how much of the masters' stream, and of every node's memory, the policies of one namespace take.
+//! Limits the total size of one namespace's NetworkPolicies, and so their share of the masters' stream and of every node's memory.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ impl State {
     }
 }
 
-/// The sizes of all stored policies, also of those that a [`State`] does not keep.
+/// Tracks the sizes of all stored NetworkPolicies, including those that a [`State`] does not keep, to enforce the limit per namespace.
 #[derive(Debug, Default)]
 pub struct Budget {
     policies: BTreeMap<Key, usize>,

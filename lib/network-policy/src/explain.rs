@@ -1,4 +1,4 @@
-//! Whether policies allow one connection, and which of them decide that.
+//! Explains whether NetworkPolicies allow one connection, and which policies decide that.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -29,7 +29,7 @@ pub struct Connection<'a> {
 /// The verdict of the policies at one end of a connection.
 #[derive(Debug)]
 enum Verdict<'a> {
-    /// Policies do not apply, for this reason.
+    /// NetworkPolicies do not apply to this end of the connection, for the given reason.
     Exempt(&'static str),
     /// The policies that isolate the pod; none if it is not isolated.
     Policies(Vec<Finding<'a>>),

@@ -89,7 +89,7 @@ impl<'de> Deserialize<'de> for Cidr {
     }
 }
 
-/// The other end of a connection.
+/// A peer in a NetworkPolicy rule: the sources or destinations that the rule allows.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Peer {
@@ -124,7 +124,7 @@ pub struct Port {
     pub ports: Ports,
 }
 
-/// Allows connections with any of `peers` to any of `ports`.
+/// An ingress or egress rule of a NetworkPolicy, which allows connections with any of `peers` to any of `ports`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Rule {
     /// The allowed peers. An empty list allows nothing; see [`Peer::Any`].

@@ -36,7 +36,7 @@ pub enum Message {
     Heartbeat,
 }
 
-/// Policies, and what they select. Masters send no pods or namespaces while there is no policy.
+/// The NetworkPolicies, with the pods and namespaces that they may select. Masters send no pods or namespaces while there is no policy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct State {
     pub policies: BTreeMap<Key, Policy>,
@@ -72,7 +72,8 @@ impl State {
             .filter(|policy| policy.selects(pod))
     }
 
-    /// Whether the selectors of `peer` match `pod`. [`Peer::Any`] matches every pod, and a block those with an address in it.
+    /// Returns whether the selectors of `peer` match `pod`. [`Peer::Any`] matches every pod, and an IP block matches the pods with an
+    /// address in it.
     pub fn peer_selects(&self, peer: &Peer, pod: &Pod) -> bool {
         match peer {
             Peer::Any => true,

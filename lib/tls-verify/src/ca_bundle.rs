@@ -44,10 +44,11 @@ pub struct CaVerifier {
 }
 
 impl CaVerifier {
-    /// An empty bundle means the system's CAs.
+    /// Creates a verifier that trusts the CAs in a PEM bundle, or the system's CAs if the bundle is empty.
     ///
     /// # Errors
-    /// If there is no usable CA certificate.
+    ///
+    /// Fails if there is no usable CA certificate.
     pub fn new(bundle: &[u8]) -> Result<Self, CaBundleError> {
         let (cas, if_empty) = if bundle.is_empty() {
             (SYSTEM.clone(), CaBundleError::NoSystemRoots)
@@ -61,10 +62,11 @@ impl CaVerifier {
         Self::of(cas).ok_or(if_empty)
     }
 
-    /// For the cluster's own CAs, which are trusted [at any time](TrustedCas::at_any_time).
+    /// Creates a verifier for the cluster's own CAs, which are trusted [at any time](TrustedCas::at_any_time).
     ///
     /// # Errors
-    /// If there is no usable CA certificate.
+    ///
+    /// Fails if there is no usable CA certificate.
     pub fn of_cluster(cas: &[CertificateDer<'_>]) -> Result<Self, CaBundleError> {
         let cas = TrustedCas::new(cas.iter().cloned()).at_any_time();
         Self::of(Arc::new(cas)).ok_or(CaBundleError::NoCertificate)

@@ -91,7 +91,7 @@ impl TrustedCas {
         self.cas.is_empty()
     }
 
-    /// The names by which a handshake tells clients which certificate to send.
+    /// Returns the subjects of the trusted CAs, which a TLS handshake sends so that clients can choose their certificate.
     pub fn subjects(&self) -> Vec<DistinguishedName> {
         Vec::from_iter(self.cas.iter().map(|ca| ca.subject.clone().into()))
     }
@@ -194,7 +194,8 @@ impl TrustedCas {
     }
 }
 
-/// Several CAs can have one name, as in a rotation. The error to report is that of the CA which did sign the chain.
+/// Returns whether the error only means that the CA that was tried did not sign the chain. Several CAs can have the same name, as in a
+/// rotation, and the error to report is that of the CA that did sign it.
 fn is_of_another_ca(error: &Error) -> bool {
     use CertificateError::{BadSignature, UnknownIssuer};
     matches!(

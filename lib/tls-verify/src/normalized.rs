@@ -29,7 +29,7 @@ pub(super) struct Normalized<'a> {
     signed_copy: Vec<u8>,
 }
 
-/// The encodings of the values inside a constructed value.
+/// Splits a constructed DER value into the encodings of its members.
 fn members(der: &[u8]) -> Option<Vec<&[u8]>> {
     let ([], outer) = Any::from_der(der).ok()? else {
         return None;

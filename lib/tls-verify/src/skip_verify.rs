@@ -36,7 +36,7 @@ impl SkipVerify {
         }
     }
 
-    /// A client with this verifier and no certificate of its own.
+    /// Builds a TLS client configuration that uses this verifier and presents no client certificate.
     pub fn client_config(self) -> ClientConfig {
         ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()

@@ -1,8 +1,9 @@
-//! The kubelet's `featureGates`. A node has the gates of its cluster, so they change nothing, and never fail its start.
+//! Checks the kubelet's `featureGates` setting. A node uses its cluster's gates, so the setting has no effect and never makes the start
+//! fail.
 
 use features::Switch;
 
-/// Returns why items of the list do not take effect, unless all of them hold anyway.
+/// Returns the reasons why items of a `featureGates` list have no effect, or `None` if all of them match what Xebec does anyway.
 pub(super) fn without_effect(list: &str) -> Option<String> {
     let reasons = Switch::list(list).filter_map(|item| {
         match item.and_then(|item| item.check_any().map(|()| item)) {

@@ -23,7 +23,7 @@ const ZERO_IS_DEFAULT: [&str; 5] = [
     "port",
 ];
 
-/// A field's value after the files so far, and the last file that had it.
+/// A KubeletConfiguration field's value, merged from the files read so far, and the last file that set it.
 struct Field {
     row: &'static Row,
     value: Value,

@@ -1,4 +1,4 @@
-//! The table's rows as Xebec's own flags, described for a parser of the command line.
+//! Describes the rows of the kubelet settings table as Xebec's own flags, for the command-line parser.
 
 use anyhow::Result;
 use serde_json::Value;
@@ -42,7 +42,7 @@ impl Flag {
         (self.access.get)(settings)
     }
 
-    /// Fails if the value is invalid on its own.
+    /// Validates a value of this flag in isolation, without regard to other settings.
     pub fn check(&self, text: &str, rules: &LabelRules) -> Result<()> {
         (self.access.set)(&mut Settings::default(), text.trim(), rules)
     }

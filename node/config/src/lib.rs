@@ -32,15 +32,16 @@ pub use syntax::Syntax;
 pub use translate::{Translated, translate};
 pub use values::{size, switch};
 
-/// How alike two names must be for one to be suggested, as for clap's own flags.
+/// The minimum similarity for a known name to be suggested in place of an unknown one, the same as for clap's own flags.
 const SIMILAR: f64 = 0.8;
 
-/// What the command line and Xebec's configuration file say; [`Settings::resolve`] gives it its meaning.
+/// The unresolved sources of the kubelet's settings, from the command line and Xebec's configuration file. [`Settings::resolve`] interprets
+/// them.
 #[derive(Debug, Clone, Default)]
 pub struct Sources {
-    /// `--kubelet-config`
+    /// The path of the KubeletConfiguration file, from `--kubelet-config`.
     pub file: Option<PathBuf>,
-    /// `--kubelet-config-dir`
+    /// The directory of the KubeletConfiguration drop-in files, from `--kubelet-config-dir`.
     pub folder: Option<PathBuf>,
     /// The values of `--kubelet-arg`.
     pub arguments: Vec<String>,
@@ -57,10 +58,10 @@ pub struct LabelRules {
     pub is_forbidden: fn(&str) -> bool,
 }
 
-/// A setting of the kubelet, or of k3s for its node.
+/// A row of the settings table, which describes one setting of the kubelet or of a k3s node.
 #[derive(Debug)]
 struct Row {
-    /// In a KubeletConfiguration, with dots between levels; empty if it has none.
+    /// The setting's field path in a KubeletConfiguration, with dots between levels, or empty if it has no field.
     field: &'static str,
     /// The kubelet's flag; empty if it has none.
     flag: &'static str,
@@ -71,19 +72,19 @@ struct Row {
 #[derive(Debug)]
 enum Effect {
     Sets(OwnFlag, Access),
-    /// Any value is accepted, and has no effect for this reason.
+    /// The setting accepts any value but has no effect, for the given reason.
     Needless(&'static str),
-    /// Any list is accepted, and each item is compared with what Xebec does.
+    /// The setting accepts any list of feature gates, and each item is compared with Xebec's behavior.
     FeatureGates,
-    /// These values are what Xebec does. Others get this advice.
+    /// The setting supports only the listed values, which match Xebec's behavior. Any other value is reported with the given advice.
     Only(&'static [&'static str], &'static str, Otherwise),
 }
 
-/// What another value than Xebec's own does to the start.
+/// How the agent's start reacts to an unsupported value of a setting.
 #[derive(Debug, PartialEq, Eq)]
 enum Otherwise {
     Warn,
-    /// To ignore it would be unsafe.
+    /// The start fails, because ignoring the value would be unsafe.
     Refuse,
 }
 
@@ -95,7 +96,7 @@ struct OwnFlag {
     help: &'static str,
 }
 
-/// Writes and reads a setting in the syntax of its flag.
+/// The setter and getter of a setting, which use the text syntax of its flag.
 #[derive(Debug)]
 struct Access {
     set: fn(&mut Settings, &str, &LabelRules) -> Result<()>,
@@ -116,17 +117,17 @@ impl Row {
     }
 }
 
-/// A value that somebody has given.
+/// A value that the user gave for a setting, with its source.
 #[derive(Debug, Clone)]
 struct Given {
     row: &'static Row,
     text: String,
-    /// Where, and by which name.
+    /// The flag, or the field and file, from which the value came, for messages.
     source: String,
 }
 
 impl Given {
-    /// Why Xebec cannot follow this value, if it is of a setting that has only one.
+    /// Returns why this value is not supported, if its setting allows only fixed values and this is none of them.
     fn unsupported(&self) -> Option<String> {
         let Effect::Only(accepted, advice, _) = &self.row.effect else {
             return None;
@@ -140,14 +141,14 @@ impl Given {
     }
 }
 
-/// What is said at the start about a setting that changes nothing.
+/// A message that is logged at startup about a setting that has no effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Notice {
     AlreadySo(String),
     Warning(String),
 }
 
-/// What all sources together say.
+/// The kubelet's settings, merged from the defaults, the files and the flags.
 #[derive(Debug, Clone)]
 pub struct Settings {
     pub config: KubeletConfig,
@@ -157,7 +158,7 @@ pub struct Settings {
     pub read_only_port: u16,
     pub resolv_conf: Option<PathBuf>,
     pub container_runtime_endpoint: Option<String>,
-    /// As written, and as understood.
+    /// The allowed unsafe sysctls, both as the user wrote them and parsed.
     pub allowed_unsafe_sysctls: (String, UnsafeSysctls),
     pub local_storage_path: Option<PathBuf>,
     merge_default_eviction_settings: bool,
@@ -230,7 +231,7 @@ impl Settings {
         Ok(())
     }
 
-    /// Defaults that depend on other settings.
+    /// Applies the defaults that depend on other settings.
     fn complete(&mut self, is_given: impl Fn(&str) -> bool) -> Result<()> {
         let config = &mut self.config;
         if self.merge_default_eviction_settings {
@@ -253,7 +254,7 @@ impl Settings {
         Ok(())
     }
 
-    /// The rules that concern several settings.
+    /// Validates the rules that involve several settings.
     fn validate(&self) -> Result<()> {
         let config = &self.config;
         let high = config.image_gc_high_threshold_percent;
@@ -286,7 +287,7 @@ impl Settings {
         Ok(())
     }
 
-    /// Says which of the given settings change nothing, and why.
+    /// Logs which of the given settings have no effect, and why.
     pub fn log_notices(&self) {
         for notice in &self.notices {
             match notice {
@@ -324,13 +325,13 @@ impl Settings {
     }
 }
 
-/// The name and the value of a `--kubelet-arg`. Go's flags take `_` for `-`.
+/// Splits a `--kubelet-arg` into its name and value. As in Go's flags, `_` in the name is treated as `-`.
 pub fn split_argument(argument: &str) -> (String, &str) {
     let (name, text) = argument.split_once('=').unwrap_or((argument, "true"));
     (name.trim().trim_start_matches('-').replace('_', "-"), text)
 }
 
-/// Whether a `--kubelet-arg` is valid on its own. The files that it names are not read.
+/// Validates a `--kubelet-arg` in isolation. The files that it names are not read.
 pub fn check_argument(name: &str, text: &str, rules: &LabelRules) -> Result<()> {
     let mut given = Vec::new();
     if !matches!(name, "config" | "config-dir") {
@@ -341,7 +342,7 @@ pub fn check_argument(name: &str, text: &str, rules: &LabelRules) -> Result<()> 
         .try_for_each(|one| Settings::default().apply(one, rules))
 }
 
-/// As with the kubelet, a flag of pairs that is given again adds to them.
+/// Adds a `--kubelet-arg` to the given values. As with the kubelet, repeating a flag of key-value pairs adds to the earlier pairs.
 fn add_argument(all: &mut Vec<Given>, name: &str, text: &str) -> Result<()> {
     let names = |row: &'static Row| [row.flag, row.own_flag()];
     let Some(row) = Row::all().find(|row| !name.is_empty() && names(row).contains(&name)) else {
@@ -369,7 +370,7 @@ fn add_argument(all: &mut Vec<Given>, name: &str, text: &str) -> Result<()> {
     Ok(())
 }
 
-/// An installed service starts in another directory than `xebec install`.
+/// Parses a path that must be absolute, because an installed service starts in another directory than `xebec install`.
 fn absolute(path: &str) -> Result<PathBuf> {
     ensure!(Path::new(path).is_absolute(), "the path must be absolute");
     Ok(path.into())

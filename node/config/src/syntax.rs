@@ -1,4 +1,4 @@
-//! A setting's two spellings: the text of a flag, and the value in a KubeletConfiguration. Pure.
+//! Converts a setting between its two forms: the text of a flag, and the value in a KubeletConfiguration. Pure.
 
 use anyhow::{Result, bail, ensure};
 use serde_json::{Map, Value, json};
@@ -27,7 +27,7 @@ pub enum Syntax {
 const SECONDS: &str = "shutdownGracePeriodSeconds";
 
 impl Syntax {
-    /// A file's value as the text of a flag.
+    /// Converts a value from a KubeletConfiguration to the text of the equivalent flag.
     pub(super) fn text(self, value: &Value) -> Result<String> {
         let items: Result<Vec<String>> = match (self, value) {
             (Self::Any, Value::Array(_) | Value::Object(_)) => {
@@ -78,7 +78,7 @@ impl Syntax {
         }
     }
 
-    /// The valid text of a flag as a file's value.
+    /// Converts the valid text of a flag to the equivalent value in a KubeletConfiguration.
     pub(super) fn json(self, text: &str) -> Value {
         let number = |text: &str| Value::from(text.parse::<i64>().unwrap_or_default());
         let taint = |item: &str| {

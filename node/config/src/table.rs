@@ -1,4 +1,5 @@
-//! The settings that take effect, by the headings of `--help`. Their defaults are those of [`Settings`](super::Settings).
+//! The table of the kubelet settings that Xebec supports, grouped by the headings of `--help`. Their defaults are those of
+//! [`Settings`](super::Settings).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The settings from their sources, as users write them.
+//! Tests that resolve the kubelet's settings from flags and files, as users write them.
 
 use std::collections::HashSet;
 
@@ -12,7 +12,7 @@ const RULES: LabelRules = LabelRules {
     is_forbidden: admission::is_forbidden_node_label,
 };
 
-/// Reads `--name value`, `--name=value`, and a switch at the end.
+/// Parses command-line words into `Sources`. It accepts `--name value`, `--name=value`, and a final flag without a value.
 fn sources(mut words: impl Iterator<Item = String>) -> Sources {
     let mut sources = Sources::default();
     while let Some(word) = words.next() {
@@ -33,7 +33,8 @@ fn sources(mut words: impl Iterator<Item = String>) -> Sources {
     sources
 }
 
-/// `@` in the line is a directory with the files, and its `d` the drop-in directory.
+/// Writes `files` to a temporary directory and resolves the settings of a command line. `@` in the line stands for that directory, and
+/// `@/d` is the drop-in directory.
 fn resolve(line: &str, files: &[(&str, &str)]) -> Result<Settings> {
     let scratch = tempfile::tempdir()?;
     std::fs::create_dir(scratch.path().join("d"))?;
@@ -97,7 +98,7 @@ fn later_sources_win_and_labels_and_taints_add_up() {
     assert!(format!("{:?}", settings.notices).contains("30.yaml is not read"));
 }
 
-/// With the fields and zeros that kubeadm writes.
+/// A configuration file with the fields and zero values that kubeadm writes.
 const KUBEADM: &str = "kind: InitConfiguration
 ---
 apiVersion: kubelet.config.k8s.io/v1beta1
@@ -127,7 +128,7 @@ syncFrequency: 0s
 ";
 
 #[test]
-fn a_file_of_kubeadm_starts_and_what_has_no_effect_is_named() {
+fn kubeadm_configuration_is_accepted_with_warnings_for_fields_without_effect() {
     let settings = of_file(KUBEADM).unwrap();
     let (fields, defaults) = (settings.fields(), Settings::default().fields());
     let changed = fields.iter().filter(|(k, v)| defaults.get(*k) != Some(v));
@@ -145,7 +146,7 @@ fn a_file_of_kubeadm_starts_and_what_has_no_effect_is_named() {
 }
 
 #[test]
-fn what_configz_shows_is_read_again() {
+fn configz_output_round_trips_as_a_configuration_file() {
     let line = "--node-taint a=b:NoSchedule --provider-id x://1 --system-reserved cpu=500m,memory=1Gi --pod-max-pids -1 \
         --eviction-soft memory.available<1Gi --eviction-soft-grace-period memory.available=90s --reserved-cpus 0-2,4 \
         --eviction-minimum-reclaim nodefs.available=1% --eviction-max-pod-grace-period -1 --enforce-node-allocatable= \
@@ -161,7 +162,7 @@ fn what_configz_shows_is_read_again() {
 }
 
 #[test]
-fn errors_name_the_place_and_the_fix() {
+fn setting_errors_name_the_flag_or_field_and_how_to_fix_it() {
     #[rustfmt::skip]
     let lines = [
         ("--kubelet-arg maxpods=9", "--kubelet-arg maxpods: the kubelet has no such flag; did you mean max-pods?"),
@@ -202,7 +203,7 @@ fn errors_name_the_place_and_the_fix() {
 }
 
 #[test]
-fn what_is_safe_to_ignore_gives_a_warning() {
+fn unsupported_settings_that_are_safe_to_ignore_give_a_warning() {
     #[rustfmt::skip]
     let files = [
         ("maxpods: 9", "has no effect: the kubelet has no such field; did you mean maxPods?"),
@@ -221,7 +222,7 @@ fn what_is_safe_to_ignore_gives_a_warning() {
 }
 
 #[test]
-fn each_name_has_one_row() {
+fn each_field_and_flag_name_occurs_in_only_one_row_of_the_settings_table() {
     let (mut fields, mut flags) = (HashSet::new(), HashSet::new());
     for row in Row::all() {
         assert!(row.field.is_empty() || fields.insert(row.field), "{row:?}");
@@ -232,7 +233,7 @@ fn each_name_has_one_row() {
 }
 
 #[test]
-fn an_old_kubelet_is_translated_into_own_flags() {
+fn flags_and_files_of_an_existing_kubelet_are_translated_into_xebec_flags() {
     let arguments = [
         ("hostname-override", "Edge-1"),
         ("node-ip", "0.0.0.0"),

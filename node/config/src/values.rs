@@ -1,4 +1,4 @@
-//! The values of settings, from the text of a flag and back. Pure, except for paths.
+//! Parses the values of settings from the text of flags, and formats them again. Pure, except for paths.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;

@@ -1,4 +1,4 @@
-//! A YAML document with its scalars as they were written: `no`, `007` and `1.10` may be names.
+//! Parses YAML while keeping its scalars as they were written, because `no`, `007` and `1.10` may be names.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ pub fn scalars_as_text(text: &str) -> Result<Value> {
     Ok(parse(text)?.1)
 }
 
-/// A document as YAML understands it, and as it was written.
+/// Parses a YAML document into two values: one with typed scalars, and one with the scalars as the strings that were written.
 pub fn parse(text: &str) -> Result<(Value, Value)> {
     let typed: Value = if text.trim().is_empty() {
         Value::Null

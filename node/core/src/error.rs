@@ -12,9 +12,9 @@ pub enum AgentError {
     /// A certificate or key cannot be read or does not fit.
     #[error("TLS identity: {what}: {source}")]
     Identity {
-        /// The part of the identity that cannot be used.
+        /// The part of the TLS identity that cannot be used.
         what: &'static str,
-        /// The reason why the certificate or key cannot be used.
+        /// The reason why the container runtime cannot be set up.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
@@ -35,7 +35,7 @@ pub enum AgentError {
     Runtime {
         /// The endpoint of the container runtime that was requested.
         endpoint: String,
-        /// The reason why the certificate or key cannot be used.
+        /// The reason why the container runtime cannot be set up.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },

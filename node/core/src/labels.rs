@@ -1,5 +1,5 @@
-//! The kubelet's own labels and annotations on sandboxes and containers. All state that must outlive a restart of the agent is in
-//! them, so another kubelet can take over the node, and this one its containers.
+//! The kubelet's own labels and annotations on sandboxes and containers. They hold all state that must outlive a restart of the agent, so
+//! that a kubelet can take over this agent's containers, and the agent those of a kubelet.
 
 /// Label: the pod's name.
 pub const POD_NAME: &str = "io.kubernetes.pod.name";
@@ -15,7 +15,7 @@ pub const CONTAINER_HASH: &str = "io.kubernetes.container.hash";
 pub const RESTART_COUNT: &str = "io.kubernetes.container.restartCount";
 /// Annotation: where the container may write its termination message.
 pub const TERMINATION_MESSAGE_PATH: &str = "io.kubernetes.container.terminationMessagePath";
-/// Annotation: `File` or `FallbackToLogsOnError`.
+/// The annotation that holds the container's termination message policy: `File` or `FallbackToLogsOnError`.
 pub const TERMINATION_MESSAGE_POLICY: &str = "io.kubernetes.container.terminationMessagePolicy";
 /// Annotation: the pod's grace period, in seconds, for a pod whose API object is gone.
 pub const POD_TERMINATION_GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";

@@ -190,7 +190,7 @@ pub fn driver_called(driver: &str, method: &str, code: tonic::Code, took: Durati
         .observe(took.as_secs_f64());
 }
 
-/// A gRPC code as Go spells it.
+/// Returns the name of a gRPC status code as Go prints it.
 fn code_name(code: tonic::Code) -> String {
     match code {
         tonic::Code::Ok => "OK".into(),

@@ -33,7 +33,7 @@ pub use sources::{SourceCache, Sources};
 /// How long the initial sync of an object may take, as the kubelet's.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why it is not known whether an object exists, in the kubelet's words.
+/// The error that the cache cannot tell whether an object exists, with the kubelet's message.
 #[derive(Debug, thiserror::Error)]
 pub enum CacheError {
     #[error("object \"{namespace}\"/\"{name}\" not registered")]

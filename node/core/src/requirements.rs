@@ -67,7 +67,7 @@ pub fn cpu_quota(milli_cpu: i64) -> i64 {
     }
 }
 
-/// Those resources of a container that can be changed while it runs: CPU in thousandths and memory in bytes.
+/// The resources of a container that can be resized while it runs: CPU in millicores and memory in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Amounts {
     pub requests: Amount,

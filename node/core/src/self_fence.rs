@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn rejected_lease_fences_pods_only_once_the_node_is_marked_unreachable() {
+    fn rejected_lease_renewal_triggers_self_fencing_only_once_the_node_is_marked_unreachable() {
         let check = |node: Value, expected: i64| {
             let (contact, now) = (Contact::now(), Timestamp::UNIX_EPOCH);
             contact.made(Instant::now().checked_sub(MIN_FENCE_DELAY).expect("uptime"));

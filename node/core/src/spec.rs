@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn restart_rules_come_before_policies() {
+    fn container_restart_rules_take_precedence_over_restart_policies() {
         let pod: Pod = serde_json::from_value(serde_json::json!({"spec": {"restartPolicy": "Never", "containers": [
             {"name": "a", "restartPolicyRules": [{"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}}]},
             {"name": "b", "restartPolicy": "OnFailure"}]}}))

@@ -1,4 +1,4 @@
-//! The sysctls that pods may set: those that concern no other pod, and what `--allowed-unsafe-sysctls` adds. Pure.
+//! The sysctls that pods may set: the safe ones, which affect no other pod, and those that `--allowed-unsafe-sysctls` adds. Pure.
 //!
 //! Upstream: `pkg/kubelet/sysctl`.
 
@@ -27,7 +27,7 @@ const SAFE: [(&str, (u32, u32)); 12] = [
     ("net.ipv4.tcp_rmem", (4, 15)),
     ("net.ipv4.tcp_wmem", (4, 15)),
 ];
-/// The sysctls that are safe from Kubernetes 1.37 on, in the same form.
+/// The sysctls that are safe from Kubernetes 1.37 on, each with the first kernel version in which it is safe.
 const SAFE_SINCE_1_37: [(&str, (u32, u32)); 2] = [
     ("net.ipv4.tcp_slow_start_after_idle", (4, 15)),
     ("net.ipv4.tcp_notsent_lowat", (4, 6)),

@@ -19,7 +19,7 @@ const EVICTED: &str = "Evicted";
 pub struct Termination {
     /// `status.reason`. With `Evicted`, the pod's containers and logs are removed too.
     pub reason: String,
-    /// `status.message`.
+    /// The message for the terminated pod's `status.message`.
     pub message: String,
     /// A grace period that can shorten the pod's own grace period, but never extend it.
     pub grace_period: Option<Duration>,
@@ -96,7 +96,7 @@ impl Records {
         let _ = std::fs::remove_file(self.0.join(uid));
     }
 
-    /// Removes the records of all pods but these.
+    /// Removes the termination records of all pods whose UID is not in `uids`.
     pub fn retain(&self, uids: &HashSet<String>) {
         for entry in std::fs::read_dir(&self.0).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();

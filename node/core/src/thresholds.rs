@@ -1,7 +1,7 @@
-//! Eviction signals, and the amounts that settings name for them: `--eviction-hard`, `--eviction-soft`, minimum reclaim. Pure.
+//! Eviction signals, and the amounts that `--eviction-hard`, `--eviction-soft` and the minimum reclaim set for them. Pure.
 //!
-//! Source: <https://kubernetes.io/docs/concepts/scheduling-eviction/node-pressure-eviction/>. The share of the disk is k3s's
-//! default and not the kubelet's (10 %, and 15 % for images): small disks have space for work below a tenth.
+//! Source: <https://kubernetes.io/docs/concepts/scheduling-eviction/node-pressure-eviction/>. The default disk threshold is that of k3s and
+//! not the kubelet's (10 %, and 15 % for images), because small disks still have room to work with less than a tenth free.
 //!
 //! Upstream: `pkg/kubelet/eviction/helpers.go`.
 
@@ -95,7 +95,7 @@ impl Resource {
     }
 }
 
-/// A quantity, or a share of the capacity.
+/// The amount of an eviction threshold: an absolute quantity, or a percentage of the capacity.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Amount {
     Units(u64),
@@ -123,7 +123,7 @@ impl Amount {
     }
 }
 
-/// Thresholds, each `SIGNAL<QUANTITY` or `SIGNAL<PERCENT%`. The default has none.
+/// A list of eviction thresholds, each written `SIGNAL<QUANTITY` or `SIGNAL<PERCENT%`. The default list is empty.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Thresholds(Vec<(Signal, Amount)>);
 
@@ -162,7 +162,8 @@ impl Thresholds {
     }
 }
 
-/// How far above its threshold a signal is brought once it was met: `SIGNAL=QUANTITY` or `SIGNAL=PERCENT%`.
+/// The minimum reclaim of each eviction signal: how far beyond its threshold eviction frees the resource. Each entry is `SIGNAL=QUANTITY`
+/// or `SIGNAL=PERCENT%`.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct MinimumReclaim(Vec<(Signal, Amount)>);
 

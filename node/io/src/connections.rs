@@ -23,7 +23,7 @@ const MAX_CONNECTIONS: usize = 2048;
 /// The maximum number of connections from one address; further connections are closed. A master sends the requests of all its users from
 /// one address.
 const MAX_CONNECTIONS_FROM_ONE: usize = 1024;
-/// How many connections may wait in the kernel.
+/// The listen backlog: the number of connections that may wait in the kernel to be accepted.
 const BACKLOG: u32 = 1024;
 /// The maximum size of a request's head, in bytes. A URL may be up to 64 KiB long, and contains the command of an exec.
 const MAX_HEAD_BYTES: usize = 128 << 10;
@@ -159,7 +159,7 @@ where
 #[derive(Clone, Default)]
 struct Peers(Arc<Mutex<HashMap<IpAddr, usize>>>);
 
-/// One connection of a peer; dropped when it ends.
+/// A guard that counts one open connection of a peer until it is dropped.
 struct Peer {
     peers: Peers,
     address: IpAddr,

@@ -30,7 +30,7 @@ impl Process {
         })
     }
 
-    /// The process that listens on a socket, if it accepts a connection.
+    /// Returns the process that listens on a Unix socket, if it accepts a connection.
     pub async fn attached(socket: &Path) -> Option<Process> {
         let stream = UnixStream::connect(socket).await.ok()?;
         let pid = Pid::from_raw(stream.peer_cred().ok()?.pid()?)?;

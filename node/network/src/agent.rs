@@ -1,4 +1,4 @@
-//! What the network needs from the node agent that runs it.
+//! The interface that the node's network needs from the node agent that runs it.
 
 use std::error::Error;
 use std::net::IpAddr;

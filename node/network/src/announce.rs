@@ -39,7 +39,7 @@ pub enum AnnounceError {
     /// The address is in no local subnet, and ARP and NDP reach only the local link.
     #[error("no Ethernet interface of this machine is in the subnet of {0}")]
     NoSubnet(IpAddr),
-    /// The address is not free.
+    /// The address is already this machine's own address on the named interface.
     #[error("{0} is this machine's own address on {1}")]
     Assigned(IpAddr, String),
     /// Another host responds to ARP or NDP for the address.

@@ -58,7 +58,7 @@ pub(crate) struct DnsConfig {
 /// Why the cluster DNS cannot answer.
 #[derive(Debug, thiserror::Error)]
 pub enum DnsError {
-    /// No port of the address can be bound.
+    /// The cluster DNS cannot bind any port of its address.
     #[error("cluster DNS cannot listen on {address} ({protocol}): {source}")]
     Listen {
         /// The address that could not be bound.

@@ -40,7 +40,7 @@ pub enum NetworkError {
     /// The machine's own routes do not lead to another node.
     #[error("no route to the node {node} at {address}")]
     NoRoute {
-        /// The name of the unreachable node.
+        /// The name of the other node that has the same address.
         node: String,
         /// The InternalIP of the unreachable node.
         address: IpAddr,
@@ -48,7 +48,7 @@ pub enum NetworkError {
     /// Another node has only addresses that this node also has.
     #[error("the node {node} has the same address as this one, {address}")]
     DuplicateAddress {
-        /// The name of the unreachable node.
+        /// The name of the other node that has the same address.
         node: String,
         /// The InternalIP that both nodes have.
         address: IpAddr,
@@ -56,7 +56,7 @@ pub enum NetworkError {
     /// Two nodes give their pods the same addresses.
     #[error("the podCIDR {pod_cidr} of the node {node} overlaps that of this one")]
     OverlappingPodCidr {
-        /// The name of the unreachable node.
+        /// The name of the other node that has the same address.
         node: String,
         /// The pod CIDR of the other node.
         pod_cidr: IpNet,
@@ -77,12 +77,12 @@ pub enum NetworkError {
     /// A node is not on the local link, so only a tunnel could reach it.
     #[error("the node {0} is behind a router, where --network-backend=routes does not lead")]
     NotOnLink(String),
-    /// A node has not published a key.
+    /// The named node has not published a WireGuard public key.
     #[error(
         "the node {0} has no WireGuard key: it runs an older version, or its check `routes` fails"
     )]
     NoPublicKey(String),
-    /// `--network-interface` names nothing usable.
+    /// The device that `--network-interface` names is missing or has no address.
     #[error("the device {0} of --network-interface is missing or has no address")]
     NoInterface(String),
     /// The kernel lacks the module to create a type of network device.
@@ -94,7 +94,7 @@ pub enum NetworkError {
     /// The sockets for probes between nodes cannot be opened.
     #[error("cannot open UDP port {port} for probes between nodes: {source}")]
     ProbePort {
-        /// The port.
+        /// The UDP port of the probes between nodes.
         port: u16,
         /// The I/O error.
         #[source]
@@ -119,7 +119,7 @@ pub enum NetworkError {
     File {
         /// The action that was attempted, as a verb.
         action: &'static str,
-        /// The file.
+        /// The path of the file, socket or kernel setting.
         path: PathBuf,
         /// The I/O error.
         #[source]

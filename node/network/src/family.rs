@@ -1,4 +1,4 @@
-//! IPv4 or IPv6, and the words that nftables has for each.
+//! The IP address families, IPv4 and IPv6, with their nftables keywords.
 
 use std::net::IpAddr;
 
@@ -49,7 +49,7 @@ impl IpFamily {
         }
     }
 
-    /// The family of a table, and the prefix of `saddr` and `daddr`.
+    /// Returns the family's nftables keyword, which names a table's family and prefixes `saddr` and `daddr`.
     pub(crate) fn nft(self) -> &'static str {
         match self {
             IpFamily::V4 => "ip",
@@ -57,7 +57,7 @@ impl IpFamily {
         }
     }
 
-    /// The type of an address in a set.
+    /// Returns the nftables type of this family's addresses, for declaring a set.
     pub(crate) fn nft_type(self) -> &'static str {
         match self {
             IpFamily::V4 => "ipv4_addr",

@@ -74,7 +74,7 @@ pub fn cni_conf_dir(agent_dir: &Path) -> PathBuf {
     agent_dir.join("etc/cni/net.d")
 }
 
-/// Loads the rules of a pod network in the caller's network namespace.
+/// Loads the pod network's rules in the caller's network namespace, to check that the machine supports them.
 pub(crate) async fn check_support(config: &NetworkConfig) -> Result<(), crate::NetworkError> {
     rules::apply(&plan::Plan::new(config)?).await
 }

@@ -45,7 +45,7 @@ use crate::config::Config;
 use crate::family::IpFamily;
 use crate::pod_network::CNI_RESULTS;
 
-/// The name of both tables.
+/// The name of the two nftables tables that enforce NetworkPolicies.
 const NAME: &str = "xebec-policy";
 const FILTER_TABLE: &str = "inet xebec-policy";
 const BRIDGE_TABLE: &str = "bridge xebec-policy";

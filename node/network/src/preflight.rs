@@ -18,9 +18,9 @@ const RULES_FIX: &str =
 pub struct Preflight {
     /// The cluster's settings, or the defaults where they are not known yet.
     pub settings: ClusterSettings,
-    /// `--proxy-mode`.
+    /// The service proxy's mode, from `--proxy-mode`.
     pub proxy_mode: ProxyMode,
-    /// `--network-interface`.
+    /// The interface towards other nodes, from `--network-interface`.
     pub interface: Option<String>,
     /// Whether the agent runs the container runtime, and so makes the pods' network.
     pub has_own_runtime: bool,

@@ -122,7 +122,7 @@ impl ProxyConfig {
     }
 }
 
-/// What the proxy watches, and where it reports.
+/// The sources that the service proxy watches, and the destinations of its reports.
 pub(crate) struct ProxyInputs {
     pub(crate) services: Arc<ServiceCache>,
     /// The checkpoint from the previous run of the agent.

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_round_that_hangs_fails_its_check_and_a_slow_one_does_not() {
+    async fn reconciliation_round_that_hangs_fails_its_health_check_but_a_slow_one_does_not() {
         let check = Health::default().check("routes", "");
         check.pass();
         let mut hanging = pin!(report(&check, std::future::pending()));

@@ -34,7 +34,7 @@ const KERNEL_FIX: &str = "run `xebec check`, which names missing programs and ke
 
 /// The inputs from which the node's network is started.
 pub struct Network {
-    /// Fixed for one run of the agent.
+    /// The network's configuration, which is fixed for one run of the agent.
     pub config: Config,
     /// The API client for the watches of Services, EndpointSlices and Nodes.
     pub client: kube::Client,

@@ -1,6 +1,6 @@
-//! The ranges of Services' addresses: those of `--service-cidr`, and those of the cluster's further ServiceCIDR objects (KEP-1880).
+//! Tracks the address ranges of Services: those of `--service-cidr`, and those of the cluster's additional ServiceCIDR objects (KEP-1880).
 //!
-//! The further ones are kept on disk. A node that may not list them goes on with the ranges that it knows.
+//! The additional ranges are saved on disk. A node that is not permitted to list them keeps using the ranges that it knows.
 //!
 //! Upstream: `ServiceCIDRConfig` in `pkg/proxy/config/config.go`.
 
@@ -121,7 +121,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn safe_service_cidrs_are_served_also_after_a_restart_without_list_permission() {
+    async fn non_conflicting_service_cidrs_are_served_even_after_a_restart_without_list_permission()
+    {
         let directory = tempfile::tempdir().unwrap();
         let config = config(directory.path());
         let texts = [

@@ -1,4 +1,5 @@
-//! For tests: network namespaces, each a thread that vanishes with it, and the parts of the network to run alone in one.
+//! Test support: network namespaces, each owned by a thread that it ends with, and helpers to run single parts of the network in such a
+//! namespace.
 
 use std::path::Path;
 use std::process::Command;
@@ -34,7 +35,7 @@ pub fn network(agent_dir: &Path, pod_cidrs: &[&str]) -> NetworkConfig {
     }
 }
 
-/// An agent that discards everything.
+/// A stub node agent for tests, which ignores every call.
 pub(crate) struct NoAgent;
 
 #[async_trait::async_trait]

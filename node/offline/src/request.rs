@@ -31,7 +31,7 @@ pub(crate) enum Verb {
     CreateToken,
 }
 
-/// The verb and the object's key. None for a request that is not about a stored object.
+/// Returns the verb of an API request and the store key of its object, or `None` if the request is not about a stored object.
 pub(crate) fn classify(method: &Method, uri: &Uri, body: &[u8]) -> Option<(Verb, String)> {
     let segments: Vec<&str> = uri.path().split('/').collect();
     let (["", "api", _, rest @ ..] | ["", "apis", _, _, rest @ ..]) = segments.as_slice() else {

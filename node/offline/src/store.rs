@@ -30,7 +30,7 @@ impl Store {
         self.0.lock().objects.contains_key(key)
     }
 
-    /// Replaces the object.
+    /// Stores an object under `key`, replacing any previous version.
     pub fn put(&self, key: &str, object: Value) {
         let text = compact(object);
         let mut state = self.0.lock();

@@ -42,7 +42,7 @@ const PANIC_RESTART_DELAY: Duration = Duration::from_secs(10);
 /// The API's mirror pods of this node, by [`spec::full_name`].
 pub type Mirrors = BTreeMap<String, Arc<Pod>>;
 
-/// A running worker.
+/// The dispatcher's handle to a running pod worker.
 struct Handle {
     desired: watch::Sender<Desired>,
     wakers: Wakers,
@@ -89,7 +89,7 @@ pub struct Pods {
     synced: watch::Sender<bool>,
     /// The lock that is held from a pod's admission until the pod is counted among the node's pods.
     admission: tokio::sync::Mutex<()>,
-    /// Deleted pods that a restore has brought back, by uid. Each starts again once its worker has ended.
+    /// The deleted pods that a restore of the cluster has brought back, by uid. Each starts again once its previous worker has ended.
     returned: Mutex<BTreeMap<String, Pod>>,
     /// The lock that is held while a full list of pods is applied, from the API or from the stored objects.
     listing: tokio::sync::Mutex<()>,

@@ -1,4 +1,4 @@
-//! The traits of `interfaces` on a real node. Nothing is decided here.
+//! Implements the traits of `interfaces` for a real node. It makes no decisions of its own.
 
 mod api;
 pub(crate) mod containerd_events;

@@ -65,7 +65,7 @@ pub trait Clock: Send + Sync {
     }
 }
 
-/// An event of the runtime: the id of what ended, if the event says so.
+/// An event of the container runtime that triggers a relist. It holds the id of the container or sandbox that ended, if the event names it.
 pub type Trigger = Option<String>;
 
 /// The CRI calls that pods need. Stopping or removing something that does not exist succeeds. A call that creates or starts something must
@@ -135,7 +135,7 @@ pub trait Volumes: Send + Sync {
     async fn unstaged(&self);
 }
 
-/// The API server.
+/// The calls to the API server that the pod workers need.
 #[async_trait]
 pub trait Api: Send + Sync {
     /// The pods that are bound to this node. The stream retries by itself, and never ends.

@@ -122,11 +122,11 @@ impl Container {
 /// The probe results of one running container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ProbeResults {
-    /// The startup probe: None until it has decided.
+    /// The result of the startup probe, or `None` until it has one.
     pub startup: Option<bool>,
-    /// The liveness probe: None until it has decided.
+    /// The result of the liveness probe, or `None` until it has one.
     pub liveness: Option<bool>,
-    /// The readiness probe: None until it has decided.
+    /// The result of the readiness probe, or `None` until it has one.
     pub readiness: Option<bool>,
 }
 
@@ -157,7 +157,7 @@ pub(crate) struct Intents {
     pub(crate) post_start: BTreeSet<String>,
 }
 
-/// All that is known of a pod besides its spec.
+/// The observed state of a pod: everything that its worker knows about it besides its spec.
 #[derive(Debug, Clone, Default)]
 pub struct Observed {
     /// The pod's sandboxes, newest first.
@@ -186,7 +186,7 @@ pub struct Observed {
     pub(crate) finished: bool,
     /// Reason and message of a pod that the agent itself failed, as `DeadlineExceeded`.
     pub failure: Option<Waiting>,
-    /// The condition `DisruptionTarget` that comes with that failure.
+    /// The `DisruptionTarget` condition to report when the agent itself has failed the pod.
     pub(crate) disruption: Option<Disruption>,
 }
 

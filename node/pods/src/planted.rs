@@ -2,21 +2,21 @@
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// A deletion cancels `RunPodSandbox`.
+    /// Plants the bug that deleting a pod cancels its `RunPodSandbox` call.
     CancelledSandbox,
-    /// A volume that cannot be refreshed counts as not mounted.
+    /// Plants the bug that a volume that cannot be refreshed counts as not mounted.
     RefreshBlocksStarts,
-    /// The exit code decides whether a container is restarted after a failed probe.
+    /// Plants the bug that the exit code decides whether a container is restarted after a failed probe.
     ForgottenKill,
-    /// `$(VAR)` in an exec probe stays as it is.
+    /// Plants the bug that `$(VAR)` in an exec probe is not expanded.
     UnexpandedProbe,
-    /// After a restart of the agent all probes run at the same moment.
+    /// Plants the bug that all probes run at the same moment after a restart of the agent.
     ProbesInLockstep,
-    /// A pod starts while a deleted one with its name or claim still runs.
+    /// Plants the bug that a pod starts while a deleted pod with the same name or claim still runs.
     IgnoredPredecessor,
-    /// A deletion runs the preStop hook a second time for a container that is already being killed.
+    /// Plants the bug that a deletion runs the preStop hook a second time for a container that is already being killed.
     RepeatedPreStop,
-    /// A pod counts as stopped while the runtime still lists its sandbox as ready.
+    /// Plants the bug that a pod counts as stopped while the runtime still lists its sandbox as ready.
     TrustedSandboxStop,
 }
 

@@ -361,7 +361,8 @@ impl Task {
         once().await
     }
 
-    /// Records an Event unless all is well. Returns success, failure, or none if the check could not be made.
+    /// Records an Event for a probe outcome other than a plain success. Returns whether the probe succeeded, or `None` if it could not be
+    /// executed.
     fn record(&self, outcome: Outcome) -> Option<bool> {
         let name = Some(self.container_spec.name.as_str());
         match outcome {

@@ -78,7 +78,8 @@ fn the_invariants_hold() {
     assert!(failures.is_empty(), "violated:\n{}", failures.join("\n"));
 }
 
-/// These seeds once found a restart count that went back, logs that were not removed, and a Job that a cancelled shutdown completed.
+/// Replays the seeds that once exposed bugs: a restart count that decreased, logs that were not removed, and a Job that a cancelled
+/// shutdown completed.
 #[test]
 fn previously_failing_seeds_pass() {
     for seed in [559, 1822, 1999, 2258, 3894, 4986] {
@@ -94,7 +95,7 @@ fn a_seed_replays() {
 }
 
 #[test]
-fn planted_faults_are_found() {
+fn simulation_detects_every_deliberately_planted_bug() {
     for (fault, invariant) in [
         (Fault::CancelledSandbox, invariants::NOTHING_LEFT),
         (Fault::RefreshBlocksStarts, invariants::RESTARTS_OFFLINE),

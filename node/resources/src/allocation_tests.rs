@@ -87,7 +87,8 @@ fn released_resources_go_to_the_pod_with_the_highest_priority() {
     assert_eq!(node.ask(&high), "600m");
 }
 
-/// The API may have a newer spec when the agent comes back. That is a resize request, and not the containers' allocation.
+/// Checks that allocations survive a restart of the agent. A newer spec in the API at that time is a resize request, and not the
+/// containers' allocation.
 #[test]
 fn allocations_survive_a_restart_of_the_agent() {
     let node = Node::new();

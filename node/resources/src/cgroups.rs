@@ -71,7 +71,7 @@ pub struct Cgroups {
     tree: Tree,
     /// The cgroup driver that is used for new pods.
     driver: Driver,
-    /// Whether somebody else may change the runtime's driver.
+    /// Whether the cgroup driver follows the runtime's, because somebody else may change that.
     follows_runtime: bool,
     settings: Settings,
     cpu_manager: CpuManager,

@@ -115,7 +115,7 @@ impl CpuManager {
         })))
     }
 
-    /// Whether [`Self::add`] would find CPUs for the pod.
+    /// Checks that [`Self::add`] would find the exclusive CPUs that the pod needs.
     pub fn admit(&self, pod: &Pod) -> Result<(), AdmitError> {
         let Some(pinning) = &self.0 else {
             return Ok(());

@@ -40,7 +40,7 @@ pub use run_options::RunOptions;
 /// The retry delay for releasing the devices that a pod of an earlier run has left.
 const RELEASE_RETRY: Duration = Duration::from_secs(10);
 
-/// What the management of devices needs from the rest of the agent.
+/// The parts of the agent that device management depends on.
 pub struct Dependencies {
     pub config: Arc<AgentConfig>,
     pub volumes: Arc<Volumes>,
@@ -138,7 +138,7 @@ impl Devices {
         Ok(options)
     }
 
-    /// Frees what the pod has. None of its containers may be running.
+    /// Releases the pod's devices and claims. None of its containers may be running.
     pub async fn release(&self, uid: &str) -> Result<(), DeviceError> {
         // One that is under way must not bring the pod back. A later one does not see it.
         let _ = self.recover().await;
@@ -147,7 +147,7 @@ impl Devices {
         unprepared.map_err(DeviceError::Unprepare)
     }
 
-    /// Whether the pod has anything to release.
+    /// Returns whether the pod still holds any devices or claims.
     pub fn holds(&self, uid: &str) -> bool {
         self.owners().iter().any(|owner| owner == uid)
     }

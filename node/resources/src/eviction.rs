@@ -36,7 +36,7 @@ use tokio::sync::watch;
 
 use crate::cgroups::Cgroups;
 
-/// What eviction needs from the rest of the agent.
+/// The parts of the agent that eviction depends on.
 pub struct Dependencies {
     pub config: Arc<AgentConfig>,
     pub cri: Cri,

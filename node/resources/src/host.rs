@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_in_use_is_what_is_not_free() {
+    fn host_memory_usage_is_the_total_minus_the_free_memory() {
         let text = "MemTotal: 100 kB\nMemFree: 40 kB\nCached: 30 kB\nInactive(file): 10 kB\nSwapTotal: 5 kB\nSwapFree: 3 kB\nAnonPages: 20 kB\n";
         let memory = HostMemory::parse(text);
         let kilobytes = [
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn traffic_is_read_by_direction() {
+    fn interface_traffic_is_parsed_separately_for_each_direction() {
         let text = "Inter-|   Receive\n face |bytes\n    lo: 9 9 9 9 0 0 0 0 9 9 9 9 0 0 0 0\n\
                     vethab: 9 9 0 0 0 0 0 0 9 9 0 0 0 0 0 0\n  eth0: 1 2 3 4 0 0 0 0 5 6 7 8 0 0 0 0\n";
         let [eth0] = &parse_interfaces(text)[..] else {

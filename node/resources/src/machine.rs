@@ -104,7 +104,7 @@ fn huge_pages() -> BTreeMap<String, u64> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn only_a_map_of_some_users_is_a_user_namespace() {
+    fn only_a_partial_uid_map_indicates_a_user_namespace() {
         for (uid_map, expected) in [
             ("", false),
             ("0          0 4294967295", false),

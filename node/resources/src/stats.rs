@@ -24,7 +24,7 @@ pub use pressure::Pressure;
 pub use running::{Container, Pod, running};
 pub use usage::Usage;
 
-/// What the collection of statistics needs from the rest of the agent.
+/// The parts of the agent that the collection of statistics depends on.
 pub struct Dependencies {
     pub cri: Cri,
     pub volumes: Arc<Volumes>,

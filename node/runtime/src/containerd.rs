@@ -45,12 +45,12 @@ use tokio::sync::watch;
 
 use crate::cri::{Cri, Hold};
 
-/// The name of the pause image that travels inside the binary. The tag changes whenever its bytes do.
+/// The name of the pause image that is embedded in the binary. The tag changes whenever its bytes do.
 pub const PAUSE_IMAGE: &str = "localhost/xebec/pause:1";
 /// The containerd namespace that CRI looks at.
 pub const NAMESPACE: &str = "k8s.io";
 
-/// The names of the handlers that containerd runs with; none before it has responded.
+/// A receiver of the names of containerd's runtime handlers, which are `None` until containerd has responded.
 pub type Handlers = watch::Receiver<Option<BTreeSet<String>>>;
 
 /// Why containerd could not be started or kept running.
@@ -62,7 +62,7 @@ pub enum ContainerdError {
         /// The Debian and Ubuntu package that provides the missing program.
         package: &'static str,
     },
-    /// A Unix socket path is limited by the kernel to 107 bytes.
+    /// The path of containerd's socket exceeds the kernel's limit of 107 bytes for a Unix socket.
     #[error(
         "data directory path is too long for containerd's sockets: {path} has {length} bytes, at most {limit} are possible"
     )]

@@ -38,7 +38,7 @@ const SANDBOX_TIMEOUT: Duration = Duration::from_secs(240);
 /// The result of a CRI call.
 pub type Result<T> = std::result::Result<T, Status>;
 
-/// A CRI v1 runtime.
+/// A client of a container runtime that implements CRI v1.
 #[derive(Clone)]
 pub struct Cri {
     socket: Arc<Path>,
@@ -93,7 +93,7 @@ impl Cri {
         &self.gate
     }
 
-    /// The transport, for services of the runtime beside CRI.
+    /// Returns the gRPC channel, for calling the runtime's services other than CRI.
     pub fn channel(&self) -> Channel {
         self.channel.clone()
     }

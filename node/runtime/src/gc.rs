@@ -29,7 +29,7 @@ const PERIOD: Duration = Duration::from_secs(60);
 /// The interval at which a persistent failure of garbage collection is reported, since Events about a node are rate limited.
 const REPORT_PERIOD: Duration = Duration::from_secs(3600);
 
-/// What garbage collection needs from the rest of the agent.
+/// The parts of the agent that garbage collection depends on.
 pub struct Dependencies {
     pub config: Arc<AgentConfig>,
     pub cri: Cri,
@@ -84,14 +84,14 @@ impl Collector {
         }
     }
 
-    /// For a node that is short of disk: removes the containers, sandboxes and logs of finished pods.
+    /// Removes the containers, sandboxes and logs of finished pods, to free disk space on a node under disk pressure.
     pub async fn delete_unused_containers(&self) {
         if let Err(status) = self.remove_finished_pods().await {
             self.warn("ContainerGCFailed", &crate::cri::describe(&status));
         }
     }
 
-    /// For a node that is short of disk: removes all images that are unused and old enough.
+    /// Removes all images that are unused and old enough, to free disk space on a node under disk pressure.
     pub async fn delete_unused_images(&self) {
         if let Err(error) = self.free_images(None).await {
             self.warn(error.reason(), &error);

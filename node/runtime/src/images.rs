@@ -78,7 +78,7 @@ impl ImagesConfig {
 pub enum ImageError {
     #[error("cannot import {what}: {source}")]
     Import {
-        /// The archive or image.
+        /// The name of the archive or image that failed.
         what: String,
         #[source]
         source: ContainerdError,

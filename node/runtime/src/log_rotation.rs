@@ -63,7 +63,7 @@ async fn run(cri: Cri, limits: Limits) {
     }
 }
 
-/// The id of each running container, its log, and the size of that.
+/// Returns the id, the log path and the log size of each running container.
 fn log_sizes(mut containers: Vec<Container>) -> Vec<(String, PathBuf, std::io::Result<u64>)> {
     containers.retain(|container| container.state() == ContainerState::ContainerRunning);
     let measure = |container: Container| {

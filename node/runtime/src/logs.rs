@@ -40,7 +40,7 @@ pub fn link(
     std::os::unix::fs::symlink(log, link_path(namespace, pod, container, id))
 }
 
-/// Removes the log of a container that was removed, what was rotated of it, and the link to it.
+/// Removes the log of a removed container, its rotated files, and the link to it.
 pub fn remove(namespace: &str, pod: &str, container: &str, id: &str, log: &Path) {
     let _ = std::fs::remove_file(link_path(namespace, pod, container, id));
     let _ = std::fs::remove_file(log);
@@ -66,7 +66,7 @@ pub struct Entry<'a> {
     pub text: &'a [u8],
 }
 
-/// Reads `2024-01-01T00:00:00.000000000Z stdout F text`, without its end of line.
+/// Parses one log line, given without its line ending, such as `2024-01-01T00:00:00.000000000Z stdout F text`.
 pub fn parse(line: &[u8]) -> Option<Entry<'_>> {
     let mut parts = line.splitn(4, |b| *b == b' ');
     let time = std::str::from_utf8(parts.next()?).ok()?;

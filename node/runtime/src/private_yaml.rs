@@ -28,7 +28,7 @@ pub fn is_field_name(key: &str) -> bool {
         .all(|c| c.is_ascii_alphabetic() || matches!(c, '_' | '-'))
 }
 
-/// The part of a message that names a field.
+/// Extracts the part of a YAML parser's error message that names a field.
 fn about_field(message: &str) -> Option<String> {
     if message.contains("duplicate mapping key") {
         return Some("this key is set twice; merge the two".to_owned());

@@ -13,7 +13,7 @@ use node_io::connections;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// The check that fails until the agent runs pods, and says what it waits for.
+/// The name of the health check that fails until the agent runs pods, and that reports what the agent waits for.
 pub const STARTUP: &str = "startup";
 
 /// Returns the health check through which a starting agent reports what it waits for.
@@ -21,10 +21,11 @@ pub fn startup_check(health: &Health) -> Check {
     health.check(STARTUP, "wait, or fix what the other checks report")
 }
 
-/// Serves `/healthz` on loopback until `stop`; nothing for port 0.
+/// Serves `/healthz` on loopback until `stop`. Serves nothing if `port` is 0.
 ///
 /// # Errors
-/// The port is taken.
+///
+/// Fails if the port is in use.
 pub async fn serve_healthz(
     port: u16,
     health: Health,

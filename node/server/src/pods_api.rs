@@ -58,7 +58,8 @@ pub async fn serve(directory: PathBuf, pods: Arc<Pods>, encode: EncodePod) {
 }
 
 impl Service {
-    /// Admits a request, and returns the pods. Until the API's pods were listed, a client would take those that are missing for deleted.
+    /// Admits a request, and returns the node's pods. Fails until the pods have been listed from the API, since a client would treat
+    /// missing pods as deleted.
     fn admit(&self) -> Result<Snapshot, Status> {
         self.rate_limit.admit()?;
         if !self.pods.is_synced() {
@@ -141,7 +142,7 @@ fn snapshot(pods: &Pods) -> Snapshot {
     all
 }
 
-/// Takes the readiness out of a status that the node has not confirmed since its start.
+/// Sets the `Ready` condition to False in a pod status that the node has not verified since its start.
 fn mark_unverified(pod: &mut Pod) {
     let status = pod.status.get_or_insert_default();
     status.phase.get_or_insert_with(|| "Pending".into());
@@ -186,7 +187,7 @@ mod tests {
 
     use super::*;
 
-    /// Reads `UID=PHASE` for each pod.
+    /// Builds a snapshot from a text that has `UID=PHASE` for each pod.
     fn pods(text: &str) -> Snapshot {
         let pairs = text.split(' ').filter_map(|pod| pod.split_once('='));
         let one = |(uid, phase): (&str, &str)| {
@@ -213,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_not_ready_until_the_node_has_seen_it() {
+    fn unverified_pod_is_reported_as_not_ready() {
         let pod = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
         let mut pod: Pod = serde_json::from_value(pod).expect("a pod");
         mark_unverified(&mut pod);

@@ -55,7 +55,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const BIND_TIMEOUT: Duration = Duration::from_secs(5);
 const BIND_RETRY: Duration = Duration::from_millis(100);
 
-/// What the agent's API needs from the rest of the agent.
+/// The parts of the agent that its API server depends on.
 pub struct Dependencies {
     pub config: Arc<AgentConfig>,
     pub client: kube::Client,
@@ -101,7 +101,7 @@ async fn open(port: u16) -> Result<TcpListener, connections::ListenError> {
     }
 }
 
-/// The listening sockets; the certificates are checked before anything starts.
+/// Binds the listening sockets of the agent's API. The certificates are validated first, before anything starts.
 pub async fn bind(config: &AgentConfig) -> Result<Listeners, AgentError> {
     tls::server_config(&config.serving_identity, &config.client_ca)?;
     let bind_optional = async |port| match port {

@@ -43,7 +43,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// The retry delay while a master of an older version does not support tunnels.
 const UNSUPPORTED_BACKOFF: Duration = Duration::from_secs(60);
 
-/// What a tunnel needs from the rest of the agent.
+/// The parts of the agent that a tunnel depends on.
 pub struct Dependencies {
     pub config: Arc<AgentConfig>,
     pub tunnel_targets: Arc<TunnelTargets>,

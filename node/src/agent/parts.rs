@@ -155,7 +155,7 @@ impl Parts {
     }
 }
 
-/// The volumes of pods, with the driver of local volumes.
+/// Opens the manager of pods' volumes and the driver of local volumes.
 async fn open_volumes(agent: &Agent) -> Result<(Volumes, LocalVolumes), AgentError> {
     let directory = &agent.config.data_dir;
     let local = LocalVolumes::open(&agent.config).await;

@@ -40,7 +40,8 @@ fn lacks_family(config: &AgentConfig) -> bool {
     })
 }
 
-/// Returns when a master's settings have changed, or the machine has got the address that it lacked.
+/// Waits until the agent's configuration is outdated: a master's settings have changed, or the machine has gained the address that it
+/// lacked.
 pub(super) async fn outdated(config: &AgentConfig) {
     let changed = async { config.settings.clone()?.changed().await.ok() };
     let address = async {

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Enough to pass two failed masters of five, also while other clients use the load balancer.
+/// The maximum number of connection attempts. It is enough to get past two failed masters out of five, even while other clients use the
+/// load balancer.
 const ATTEMPTS: usize = 8;
-/// No attempt begins after this time, so that timeouts do not add up.
+/// The time after which no further connection attempt begins, so that timeouts do not add up.
 const WINDOW: Duration = Duration::from_secs(2);
 
 /// Runs `attempt` again while it fails quickly with an error that `is_unreachable` accepts.

@@ -13,13 +13,13 @@ use super::files::Certificate;
 use super::request::{Purpose, Subject};
 use super::{EnrollError, Enrolled, request};
 
-/// The first wait after a request that failed; each further one is twice as long.
+/// The initial backoff after a failed certificate request; it doubles with each further failure.
 const FIRST_RETRY: Duration = Duration::from_secs(2);
 /// The maximum backoff after a certificate request that the cluster rejected, or answered with an unusable certificate.
 const LAST_RETRY: Duration = Duration::from_secs(120);
 /// The maximum backoff after a certificate request that did not reach the cluster.
 const LAST_TRANSIENT_RETRY: Duration = Duration::from_secs(10);
-/// The part of a certificate's lifetime after which the next one is asked for: 70 to 90 percent, as the kubelet.
+/// The percentage of a certificate's lifetime after which it is renewed: 70 to 90 percent, as in the kubelet.
 const RENEW_AFTER_PERCENT: std::ops::Range<u32> = 70..90;
 
 static CLIENT_ERRORS: CounterVec<0> = Kubelet.counter(

@@ -23,7 +23,7 @@ use crate::node_key::NodeKey;
 /// The reason with which masters deny a certificate request for the name of another machine.
 const NAME_IN_USE: &str = "NodeNameInUse";
 
-/// How long a request may wait for its certificate before another one is made, as the kubelet's.
+/// How long a certificate signing request may wait for its certificate before a new request is made, as in the kubelet.
 const ISSUE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15 * 60);
 
 /// What a certificate is for.

@@ -26,7 +26,7 @@ fn settings_in(map: &ConfigMap) -> Result<ClusterSettings, Invalid> {
     map.data.clone().unwrap_or_default().try_into()
 }
 
-/// The cluster's settings as the node with that directory saw them last.
+/// Returns the cluster settings that the agent with this directory last saved.
 pub fn saved_settings(agent_dir: &Path) -> Option<ClusterSettings> {
     Files::at(&agent_dir.join(PKI)).settings()
 }

@@ -18,7 +18,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The parameters of the API client that a machine uses while it joins.
 pub struct TokenClient<'a> {
-    /// `https://HOST:PORT` of any master.
+    /// The URL of any master, as `https://HOST:PORT`.
     pub server: &'a str,
     /// The CA that the token names, in PEM.
     pub ca: &'a str,

@@ -33,10 +33,12 @@ enum KubeconfigCaError {
     Utf8(#[from] std::string::FromUtf8Error),
 }
 
-/// Reads `kube-public/cluster-info` from a server that is not trusted yet; gives the PEM of the CA whose public key has this hash.
+/// Reads `kube-public/cluster-info` from a server that is not trusted yet, and returns the PEM of the CA whose public key has the
+/// `expected` hash.
 ///
 /// # Errors
-/// When the server does not respond, or has another CA.
+///
+/// Fails if the server does not respond, or has another CA.
 pub async fn cluster_ca(server: &str, expected: &[u8; 32]) -> Result<String, EnrollError> {
     // A master that joins and a preflight check ask only once, so the client must outlast an election.
     let advertised = super::reconnect(
@@ -46,7 +48,8 @@ pub async fn cluster_ca(server: &str, expected: &[u8; 32]) -> Result<String, Enr
     ca_with_hash(server, expected, advertised.await?)
 }
 
-/// As [`cluster_ca`], for a caller that retries by itself and says why it waits.
+/// Fetches and verifies the cluster's CA like [`cluster_ca`], but without retries. It is for a caller that retries by itself and reports
+/// why it waits.
 pub(super) async fn cluster_ca_once(
     server: &str,
     expected: &[u8; 32],
@@ -74,7 +77,7 @@ fn ca_with_hash(
     })
 }
 
-/// The hashes of the CAs that a server names.
+/// Returns the public key hashes of the CAs that a server advertises.
 pub(super) async fn ca_hashes(server: &str) -> Result<Vec<[u8; 32]>, EnrollError> {
     Ok(advertised_cas(server, false)
         .await?
@@ -89,7 +92,7 @@ pub(super) fn hex_list(hashes: &[[u8; 32]]) -> String {
     hashes.join(" and ")
 }
 
-/// The CAs that a server names in `kube-public/cluster-info`, in PEM, each with its hash. They are unverified.
+/// Returns the CAs that a server advertises in `kube-public/cluster-info`, in PEM, each with its hash. They are unverified.
 async fn advertised_cas(
     server: &str,
     retries: bool,
@@ -150,10 +153,11 @@ fn ca_of(kubeconfig: &str) -> Result<String, KubeconfigCaError> {
     Ok(String::from_utf8(bytes)?)
 }
 
-/// SHA-256 of a certificate's SubjectPublicKeyInfo, as in kubeadm's `--discovery-token-ca-cert-hash`. The certificate is DER.
+/// Returns the SHA-256 of the SubjectPublicKeyInfo of a certificate in DER, as in kubeadm's `--discovery-token-ca-cert-hash`.
 ///
 /// # Errors
-/// What is wrong with the certificate.
+///
+/// Fails if the certificate cannot be parsed.
 pub fn key_hash(der: &[u8]) -> Result<[u8; 32], CertificateError> {
     let (_, certificate) = X509Certificate::from_der(der)?;
     Ok(Sha256::digest(certificate.public_key().raw).into())
@@ -168,10 +172,11 @@ pub fn pem_key_hash(pem: &[u8]) -> Result<[u8; 32], CertificateError> {
     key_hash(&pem_der(pem)?)
 }
 
-/// The first certificate of a PEM text, in DER.
+/// Converts the first certificate of a PEM text to DER.
 ///
 /// # Errors
-/// What is wrong with the text.
+///
+/// Fails if the text cannot be parsed.
 pub fn pem_der(pem: &[u8]) -> Result<Vec<u8>, CertificateError> {
     let (_, pem) = x509_parser::pem::parse_x509_pem(pem)?;
     Ok(pem.contents)

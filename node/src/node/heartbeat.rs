@@ -32,11 +32,12 @@ use super::{readiness, status};
 
 /// The update interval of the node's status while the node is not ready, or the status cannot be written.
 const RETRY: Duration = Duration::from_secs(1);
-/// The least time between two updates, and their period while a new node becomes ready.
+/// The minimum interval between two updates of the node's status. It is also the update interval while a new node becomes ready.
 const MIN_UPDATE_INTERVAL: Duration = Duration::from_millis(200);
-/// For how long a node counts as new.
+/// How long a node counts as new, and has its status updated at the fast interval while it becomes ready.
 const FAST_UPDATE_DURATION: Duration = Duration::from_secs(20);
-/// How long the watch may take to show a status write. After that the watch is trusted, since a restore brings lower versions back.
+/// How long the response to a status write is preferred over an older Node from the watch. After that the watch is trusted, since a restore
+/// of the cluster brings back lower resource versions.
 const WATCH_DELAY: Duration = Duration::from_secs(3);
 const RUNTIME_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -173,7 +174,7 @@ impl Heartbeat {
         }
     }
 
-    /// Updates `view` from the container runtime. While the runtime is down, its last answers are kept.
+    /// Updates `view` from the container runtime. While the runtime is down, its last responses are kept.
     async fn query_runtime(&self, view: &mut RuntimeView) {
         let cri = &self.cri;
         let asked = async {

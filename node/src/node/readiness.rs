@@ -12,7 +12,8 @@ const REQUIRED_CHECKS: [&str; 5] = ["runtime", "pod-network", "routes", "proxy",
 const GRACE: Duration = Duration::from_secs(5);
 /// How long a required check may fail at the start of an agent whose pods kept running, before the node is reported NotReady.
 const STARTUP_GRACE: Duration = Duration::from_secs(20);
-/// The same for a runtime that does not respond, as on an overloaded node. With the probe's 5 s, these are the kubelet's 30 s.
+/// How long the container runtime may be unresponsive, as on an overloaded node, before the node is reported NotReady. Together with the
+/// probe's 5 s, this makes the kubelet's 30 s.
 const RUNTIME_GRACE: Duration = Duration::from_secs(25);
 
 /// The problems that keep the node from being Ready, each with its cause and fix.
@@ -34,7 +35,7 @@ pub(super) struct Grace {
 }
 
 impl Grace {
-    /// Whether a Node that is Ready stays so for now.
+    /// Returns whether the grace period still keeps a Ready Node from being reported NotReady.
     pub(super) fn covers(&mut self, failing: bool, problems: &[Problem], now: Instant) -> bool {
         if !failing {
             self.failing_since = None;

@@ -31,7 +31,7 @@ use crate::node_key;
 use crate::node_key::NodeKey;
 
 const RETRY: Duration = Duration::from_secs(1);
-/// The Node is read this often even if its watch says nothing.
+/// The interval at which the Node is read even if its watch delivers no event.
 const RESYNC_PERIOD: Duration = Duration::from_secs(30);
 /// The key of the cluster setting that gets a new value after each restore or reset.
 const CLUSTER_ID: &str = "store-cluster-id";
@@ -86,7 +86,7 @@ fn decide(state: &Registration, node: Option<&Node>, key: Option<&str>, restored
 /// Distinguishes a Node that a restore lost from one that was deleted.
 #[derive(Debug, Default)]
 struct Restores {
-    /// The cluster id under which the Node was last seen. Masters before 0.3 name none.
+    /// The cluster id under which the Node was last seen. Masters before 0.3 report no cluster id.
     seen_under: Option<String>,
     missing_since: Option<Instant>,
     /// Whether the Node was found to be deleted, so that no later restore brings it back.
@@ -363,7 +363,7 @@ impl Registrar {
         Ok(described)
     }
 
-    /// Claims the Node in a dry run, whose rejection the master logs.
+    /// Makes the master log a conflict over the node's name, by claiming the Node in a dry-run request that the master rejects.
     async fn report_name_conflict(&self, key: &str) {
         let patch = Patch::Merge(json!({"metadata": {"annotations": {node_key::ANNOTATION: key}}}));
         let (nodes, params) = (self.nodes(), PatchParams::default().dry_run());

@@ -25,9 +25,9 @@ use node_resources::machine::Machine;
 use node_runtime::containerd::{PROVIDER_BIN_DIR, PROVIDER_CONF_DIR};
 use node_runtime::cri::runtime_features::{HandlerFeatures, RuntimeFeatures};
 
-/// The most images that a status lists, as the kubelet's.
+/// The maximum number of images in the node's status, as in the kubelet.
 const MAX_IMAGES: usize = 50;
-/// The most names that a status lists of one image.
+/// The maximum number of names per image in the node's status.
 const MAX_NAMES_PER_IMAGE: usize = 5;
 
 /// The features that the node declares, sorted. Upstream's scheduler and its admission of resizes look for them before they give a node a
@@ -278,7 +278,8 @@ pub(super) fn same(a: &NodeStatus, b: &NodeStatus) -> bool {
     quiet(a) == quiet(b)
 }
 
-/// Whether the API still shows what was written. Others mark a silent node Unknown, and a restore brings an old status back.
+/// Returns whether the API still has the status that the agent wrote. It may not, since others mark an unresponsive node Unknown, and a
+/// restore brings back an old status.
 pub(super) fn is_stored(own: &NodeStatus, stored: &NodeStatus) -> bool {
     let has_condition = |own: &NodeCondition| {
         let mut all = stored.conditions.iter().flatten();
@@ -384,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn storage_and_user_namespace_are_reported_as_the_version_has_them() {
+    fn storage_capacity_and_user_namespace_in_the_status_follow_the_kubernetes_version() {
         for (version, storage, in_user_namespace) in [
             (KubernetesVersion::V1_37, "1099511627776", Some(false)),
             (KubernetesVersion::V1_36, "1073741824Ki", None),
@@ -399,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn readiness_follows_the_network() {
+    fn node_is_ready_only_when_the_runtime_network_is_ready() {
         let ready = |s: &NodeStatus| {
             let c = s
                 .conditions

@@ -23,7 +23,8 @@ use tokio_util::sync::CancellationToken;
 use super::keys::{NODE_LABELS, PODS};
 use super::{Offline, PERIOD, keys};
 
-/// How often the files are compared with the store although nothing has changed, and failed reads and writes are tried again.
+/// How often the checkpoint files are compared with the offline store even if nothing has changed. Failed reads and writes are retried at
+/// this interval too.
 const RESYNC_PERIOD: Duration = Duration::from_secs(15);
 /// The maximum number of bytes that are stored in `/run`, which the container runtime needs too.
 const MAX_VOLATILE_BYTES: usize = 16 << 20;
@@ -43,7 +44,7 @@ fn volatile_path(config: &AgentConfig) -> PathBuf {
     node_runtime::containerd::volatile_dir(&config.data_dir).join("xebec-offline")
 }
 
-/// Removes what a run with other flags has stored, since nothing keeps it up to date.
+/// Removes the checkpoint files that a run with other flags has stored, since nothing keeps them up to date.
 pub(super) fn remove_unused(config: &AgentConfig) {
     let is_durable = config.offline_key_file.is_some();
     let durable = (!is_durable).then(|| durable_path(config));
@@ -136,7 +137,8 @@ impl Checkpoint {
         outcome.ok()
     }
 
-    /// Starts the stored pods once the node is offline. It first waits for the key, which may be on a file system that is mounted late.
+    /// Starts the stored pods once the node is offline. It first waits until the checkpoint can be loaded, since its key may be on a file
+    /// system that is mounted late.
     async fn start_pods(&self) {
         let objects = loop {
             match self.on_files(Directory::load).await {
@@ -199,7 +201,8 @@ impl Checkpoint {
     }
 }
 
-/// Fetches the objects that no worker has asked for, such as the PersistentVolume that an earlier run has mounted. Never returns.
+/// Fetches into the offline store the objects that no pod worker has requested, such as a PersistentVolume that an earlier run mounted.
+/// Never returns.
 async fn fetch_missing(node: &Offline) {
     node.pods.synced().await;
     let store = &node.store;

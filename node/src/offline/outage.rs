@@ -1,4 +1,4 @@
-//! Decides when the node is offline: when no master has served it even a read for a while.
+//! Decides when the node is offline, which is when no master has served any of its requests, not even a read, for a while.
 
 use std::time::Duration;
 

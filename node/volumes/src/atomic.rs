@@ -28,7 +28,7 @@ pub struct File {
 /// Files by their path below the volume.
 pub type Files = BTreeMap<String, File>;
 
-/// Makes the volume hold exactly `files`. Does nothing if it does already.
+/// Atomically updates the volume at `target` to contain exactly `files`. Does nothing if it already does.
 pub fn write(target: &Path, files: &Files, group: Option<i64>) -> io::Result<()> {
     let cleaned = files
         .iter()
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn mount_points_stay_and_leftovers_of_a_crash_are_removed() {
+    fn atomic_write_keeps_mount_points_and_removes_leftovers_of_a_crash() {
         let dir = tempfile::tempdir().expect("a directory");
         for name in ["keys", "..2024_01_01_00_00_00.0"] {
             std::fs::create_dir(dir.path().join(name)).expect("made");
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_cleaned() {
+    fn volume_file_paths_are_normalized_and_reserved_names_are_rejected() {
         for (path, expected) in [
             ("./a", Some("a")),
             ("a//b/./c/", Some("a/b/c")),

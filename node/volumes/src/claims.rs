@@ -109,7 +109,7 @@ async fn check_host_path(volume: HostPathVolume) -> Result<Ready, Failure> {
 }
 
 impl Claims {
-    /// Whether the pod has the volume of this name.
+    /// Returns whether the pod's volume with this name is currently provided by a driver.
     pub(super) fn has(&self, pod_uid: &str, volume: &str) -> bool {
         let record = self.records.get(pod_uid, volume);
         record.is_some_and(|record| record.volume_data.published)
@@ -342,7 +342,7 @@ impl Claims {
         Ok(Policy::new(object.as_deref(), source))
     }
 
-    /// The data of a secret for a driver; `field` names it in messages.
+    /// Reads the data of a Secret that is passed to a driver. `field` names the reference in error messages.
     async fn secret(
         &self,
         field: &'static str,

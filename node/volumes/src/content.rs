@@ -40,7 +40,7 @@ impl Size {
     }
 }
 
-/// What the sources of a volume give.
+/// The files that a volume's sources produce, with their refresh time and credentials.
 #[derive(Default)]
 struct Content {
     files: Files,
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn one_key_cannot_fill_the_nodes_memory() {
+    fn volume_that_repeats_one_key_beyond_the_size_limit_is_rejected() {
         let data = BTreeMap::from([("key".to_owned(), vec![0; 1 << 20])]);
         let item = |n: usize| KeyToPath {
             key: "key".into(),

@@ -33,7 +33,7 @@ pub struct Capabilities {
     pub(crate) mount_group: bool,
 }
 
-/// The node as the driver names it, for the CSINode object.
+/// A driver's information about this node, for the CSINode object.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeInfo {
     pub(crate) node_id: String,
@@ -46,7 +46,7 @@ pub struct NodeInfo {
 /// The form in which a volume reaches a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AccessType {
-    /// A device.
+    /// A raw block device.
     Block,
     /// A mounted file system.
     Mount {
@@ -134,7 +134,7 @@ pub trait Driver: Send + Sync {
     /// Undoes `stage`. No pod has the volume any more.
     async fn unstage(&self, handle: &str, staging: &Path) -> Result<()>;
 
-    /// Gives the volume to one pod.
+    /// Publishes the volume to one pod, at `target`.
     async fn publish(&self, volume: &VolumeUse, target: &Target) -> Result<()>;
 
     /// Undoes `publish`, and removes `path`.
@@ -143,7 +143,7 @@ pub trait Driver: Send + Sync {
     /// Expands the file system or the device at `target` to at least `bytes`. Returns its new size, or 0 if that is not known.
     async fn expand(&self, volume: &VolumeUse, target: &Target, bytes: i64) -> Result<i64>;
 
-    /// How full and how healthy the volume at `target` is.
+    /// Returns the usage and health of the volume at `target`.
     async fn usage(&self, handle: &str, target: &Target) -> Result<Usage>;
 }
 

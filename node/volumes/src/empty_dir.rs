@@ -42,7 +42,8 @@ fn medium(
     }
 }
 
-/// The least of the volume's own limit, the pod's memory limit and the node's memory. Each is 0 if there is none.
+/// Returns the size of a memory-backed emptyDir: the smallest of the volume's own limit, the pod's memory limit and the node's memory. A
+/// limit of 0 counts as unset.
 pub(super) fn tmpfs_size(pod: &Pod, own_bytes: i64, node_memory_bytes: i64) -> Option<i64> {
     let limits = [
         own_bytes,
@@ -90,7 +91,7 @@ pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     })
 }
 
-/// Makes the volume, if it is not there yet. Memory is mounted again after a reboot.
+/// Creates the emptyDir if it does not exist yet. A memory-backed volume is mounted again after a reboot.
 fn make(path: &Path, medium: &Medium, group: Option<i64>) -> Result<(), OperationError> {
     if !path.exists() {
         // Under a name that no volume can have until its mode is set: later, the mode is the pod's own business.

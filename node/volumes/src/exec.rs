@@ -1,4 +1,4 @@
-//! Programs of the host that volumes need, and what to install where one is missing.
+//! Runs the host's programs that volumes need, and names the package to install if a program is missing.
 
 use std::fs::File;
 use std::path::Path;

@@ -21,7 +21,7 @@ pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     })
 }
 
-/// The path, if it is of the expected type; created where the type says so.
+/// Checks that a hostPath has the expected type, and returns the path. Creates it first if its type requests that.
 pub(super) fn check(source: &HostPathVolumeSource) -> Result<PathBuf, OperationError> {
     let path = Path::new(&source.path);
     let kind = source.type_.as_deref().unwrap_or_default();

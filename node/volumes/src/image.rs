@@ -134,12 +134,12 @@ impl ImageVolumes {
     }
 }
 
-/// The name of a view, which is unique on the node.
+/// Returns the key of the snapshot view for a pod's image volume, which is unique on the node.
 fn key(pod_uid: &str, volume: &str, image: &str) -> String {
     format!("{DIRECTORY}/{pod_uid}/{volume}/{image}")
 }
 
-/// Volume, snapshotter and image of each view that a pod may have.
+/// Returns the volume, snapshotter and image of each snapshot view that a pod may have, read from the paths below `directory`.
 fn views(directory: &Path) -> Vec<(String, String, String)> {
     let names = |directory: PathBuf| {
         let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();

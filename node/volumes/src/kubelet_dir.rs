@@ -134,7 +134,7 @@ impl KubeletDir {
     }
 }
 
-/// Removes the links from the well-known path into `agent_dir`, and puts back what was there before.
+/// Removes the links from `/var/lib/kubelet` into `agent_dir`, and restores what was at that path before.
 pub fn leave(agent_dir: &Path) -> io::Result<()> {
     link::remove(Path::new(WELL_KNOWN), agent_dir)
 }
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_of_the_first_release_stay_where_they_are() {
+    fn pod_directories_created_by_the_first_release_are_not_moved() {
         for (has_pods, expect) in [(true, ""), (false, DIRECTORY)] {
             let directory = tempfile::tempdir().unwrap();
             let agent = directory.path().canonicalize().unwrap();

@@ -110,7 +110,7 @@ pub struct Mounted {
     /// The names of the volumes whose files keep their SELinux labels, since they are the host's, a server's, read-only, or mounted
     /// with a label.
     pub keep_labels: BTreeSet<String>,
-    /// Groups that containers have because of their volumes.
+    /// The supplemental groups that containers need for the pod's volumes.
     pub groups: BTreeSet<i64>,
     /// The earliest time at which one of the volumes must be refreshed.
     pub refresh_at: Option<Timestamp>,
@@ -128,8 +128,9 @@ pub struct Volumes {
 }
 
 impl Volumes {
-    /// Volumes below `agent_dir`, as an earlier run of the agent has left them. `node` is this node's object. `offline` gets the
-    /// certificates of pods, unless the node stores nothing for a start without masters. `selinux` is the flag `--selinux`.
+    /// Opens the volumes below `agent_dir` in the state in which an earlier run of the agent left them. `node` is this node's object.
+    /// `offline` stores the certificates of pods, unless the node stores nothing for a start without masters. `selinux` is the flag
+    /// `--selinux`.
     pub fn open(
         agent_dir: &Path,
         client: kube::Client,
@@ -191,17 +192,17 @@ impl Volumes {
         &self.kubelet_dir
     }
 
-    /// The drivers of volumes that are here; those inside the agent are added before pods start.
+    /// Returns the registry of this node's volume drivers. The agent's built-in drivers are added to it before pods start.
     pub fn drivers(&self) -> &Drivers {
         &self.drivers
     }
 
-    /// Whether the pod has this volume from a driver now.
+    /// Returns whether a driver currently provides this volume to the pod.
     pub fn has(&self, pod_uid: &str, volume: &str) -> bool {
         self.claims.has(pod_uid, volume)
     }
 
-    /// The volumes that the pod has from drivers, with how full they are.
+    /// Returns the volumes that drivers have published to the pod, with their usage.
     pub async fn published(&self, pod_uid: &str) -> Vec<Published> {
         self.claims.published(pod_uid).await
     }
@@ -318,7 +319,7 @@ fn is_used(pod: &Pod, volume: &str) -> bool {
     })
 }
 
-/// The drivers of types that need no plugin.
+/// Returns the agent's built-in volume drivers with their names, for the volume types that need no plugin.
 fn built_in() -> [(&'static str, Arc<dyn Driver>); 2] {
     [
         (claims::NFS, Arc::new(nfs::Nfs)),
@@ -346,7 +347,7 @@ fn watch_csi_drivers(client: kube::Client, stop: CancellationToken) -> Store<CSI
     store
 }
 
-/// The plugin's name, as the kubelet has it after `kubernetes.io/`.
+/// Returns the name of the volume's plugin, which is the kubelet's name without the prefix `kubernetes.io/`.
 pub fn plugin_name(volume: &Volume) -> Option<&'static str> {
     plugins::of(volume).map(|kind| kind.name)
 }

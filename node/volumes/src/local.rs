@@ -87,7 +87,7 @@ pub struct LocalVolumes {
     earlier: Arc<[Arc<Node>]>,
 }
 
-/// The volumes of one directory.
+/// The local volumes that are stored in one directory of the node.
 struct Node {
     name: String,
     folders: Folders,
@@ -152,7 +152,7 @@ impl LocalVolumes {
         }
     }
 
-    /// Makes the volume, if it is not there yet.
+    /// Creates the volume if it does not exist yet.
     pub async fn create(&self, request: VolumeRequest) -> Result<ProvisionedVolume> {
         let handle = request.handle.clone();
         self.work(&handle, move |node| node.create(&request)).await
@@ -441,8 +441,8 @@ impl Node {
         image::reserve(image, bytes, |more| self.admit(more, new_claim))
     }
 
-    /// Allocates the blocks again that an image released while it was kept. No kept volume is removed for them, because it may be about to
-    /// be restored too. A volume that lacks blocks still has its data, so a failure is not fatal.
+    /// Reallocates the blocks that an image released while its deleted volume was kept. No kept volume is removed to make room, because it
+    /// may be about to be restored too. A volume that lacks blocks still has its data, so a failure is not fatal.
     fn take_again(&self, handle: &str, description: &Description) {
         let _guard = self.space.lock();
         let admit = |more| self.keep.admit_restored(self.unpromised()?, more);
@@ -457,8 +457,8 @@ impl Node {
         }
     }
 
-    /// Rejects `bytes` that the node cannot spare; otherwise deletes the kept volumes that are in their way. `new_claim` is empty if
-    /// an existing volume grows.
+    /// Rejects an allocation of `bytes` that the node cannot spare; otherwise deletes as many kept volumes as are needed to make room.
+    /// `new_claim` is empty if an existing volume grows.
     fn admit(&self, bytes: u64, new_claim: &str) -> Result<()> {
         if bytes == 0 {
             return Ok(());

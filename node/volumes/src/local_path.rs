@@ -39,7 +39,7 @@ impl Driver for LocalPath {
         })
     }
 
-    /// Mounts a disk. A directory needs nothing.
+    /// Mounts a disk at the staging path. A directory needs no staging.
     async fn stage(&self, volume: &VolumeUse, staging: &Path) -> Result<()> {
         let (path, access_type) = (path(volume)?, volume.access_type.clone());
         let staging = staging.to_path_buf();

@@ -161,7 +161,7 @@ async fn path_that_is_missing_or_not_a_disk_is_refused() {
     check(directory.path(), AccessType::Block, message).await;
 }
 
-/// `blkid` reports the same for an unreadable disk as for an empty disk.
+/// Checks that an unreadable disk is not formatted, although `blkid` reports the same for it as for an empty disk.
 #[test]
 fn unreadable_disk_is_not_formatted() {
     let directory = tempfile::tempdir().expect("a directory");

@@ -16,7 +16,7 @@ use super::usage::fs_usage;
 
 /// The helper program that `mount` uses for NFS.
 const HELPER: &str = "mount.nfs";
-/// How long a server may take to respond, as the kubelet's mounts.
+/// The timeout for mounting an NFS volume, the same as for the kubelet's mounts.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The driver of NFS volumes. A volume's context has its `server` and `path`.

@@ -113,7 +113,7 @@ fn give(file: &File, about: &Metadata, gid: u32, read_only: bool) -> io::Result<
     std::fs::set_permissions(fd_path, std::fs::Permissions::from_mode(mode & 0o7777))
 }
 
-/// The mode with the group's permissions.
+/// Returns a file's mode with the permissions added that `fsGroup` requires.
 fn with_group_permissions(about: &Metadata, read_only: bool) -> u32 {
     let permissions = if read_only { 0o440 } else { 0o660 };
     let of_directory = if about.is_dir() { 0o2110 } else { 0 };

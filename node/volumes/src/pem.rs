@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
-/// The bytes that fill one line of 64 characters.
+/// The number of bytes whose base64 encoding fills one PEM line of 64 characters.
 const LINE_BYTES: usize = 48;
 
 /// Returns each certificate of the text as one PEM block.

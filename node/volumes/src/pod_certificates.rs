@@ -35,7 +35,7 @@ use request::Requests;
 /// How long the setup of a volume waits for the first certificate before it reports a failure.
 const FIRST_CERTIFICATE_WAIT: Duration = Duration::from_secs(5);
 
-/// The task of one source. Dropping this ends the task.
+/// A handle to the task that renews the certificate of one `podCertificate` source. Dropping it ends the task.
 struct Source {
     signer: String,
     state: watch::Receiver<State>,

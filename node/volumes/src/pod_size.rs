@@ -9,7 +9,7 @@ const MAX_MIB: usize = 64;
 /// The size of a memory page, which even the smallest file takes.
 const PAGE_BYTES: usize = 4096;
 
-/// The bytes of the volumes that one round has set up so far.
+/// A counter of the bytes that one setup pass has written for a pod's volumes so far.
 #[derive(Default)]
 pub(crate) struct PodSize(AtomicUsize);
 

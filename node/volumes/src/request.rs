@@ -1,4 +1,4 @@
-//! What a volume plugin is asked to set up.
+//! The request that a volume plugin gets to set up a volume.
 
 use std::path::PathBuf;
 

@@ -76,7 +76,8 @@ mod tests {
         json!({"seLinuxOptions": {"level": level}})
     }
 
-    /// Decides for a pod with a container that mounts the volume for each of `containers`, and one that does not mount it.
+    /// Returns the mount label, or the error message, for a test pod. The pod has a container that mounts the volume for each security
+    /// context in `containers`, and one container that does not mount it.
     fn decide(of_pod: &Value, containers: &[Value], mode: AccessMode, gate: bool) -> String {
         let mounts = json!([{"name": "data", "mountPath": "/data"}]);
         let mut all = vec![json!({"name": "other", "securityContext": level("s0:c9")})];
@@ -91,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn the_containers_that_mount_a_volume_determine_its_label() {
+    fn selinux_label_of_a_volume_comes_from_the_containers_that_mount_it() {
         let none = || json!({});
         let user = json!({"seLinuxOptions": {"user": "v", "type": "spc_t", "level": "s0"}});
         let no_level = json!({"seLinuxOptions": {"type": "spc_t"}});
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn the_policy_the_access_mode_and_the_gate_decide_whether_the_label_is_used() {
+    fn selinux_mount_label_depends_on_change_policy_access_mode_and_feature_gate() {
         for (policy, mode, gate, expect) in [
             (None, AccessMode::ReadWriteMany, true, "u:r:t:s0"),
             (None, AccessMode::ReadWriteOnce, false, ""),

@@ -119,7 +119,7 @@ mod tests {
 
     use super::*;
 
-    /// The usual umask would give the new folders fewer permissions.
+    /// Checks that new subPath folders get the permissions of their volume, although the usual umask would give them fewer.
     #[test]
     fn new_subpath_folders_get_the_permissions_of_their_volume() {
         let volume = tempfile::tempdir().expect("a directory");

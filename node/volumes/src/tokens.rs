@@ -17,9 +17,9 @@ use super::OperationError;
 
 /// How long a token is valid unless the pod asks for another time, in seconds.
 const DEFAULT_EXPIRATION_SECONDS: i64 = 3600;
-/// A token is renewed at this age even if it would last longer.
+/// The age at which a token is renewed even if it would be valid for longer.
 const MAX_AGE: SignedDuration = SignedDuration::from_hours(24);
-/// A failed renewal is tried again after this time, while the old token still holds.
+/// The retry delay after a failed token renewal, while the old token is still valid.
 const RETRY: SignedDuration = SignedDuration::from_secs(30);
 
 /// The cache key of a token: the pod's uid, the audience, and the lifetime in seconds.
@@ -34,7 +34,7 @@ struct Token {
     issued: ClockSteps,
 }
 
-/// Tokens that pods hold now.
+/// The cache of the service account tokens that pods currently hold.
 pub struct Tokens {
     client: kube::Client,
     cached: Mutex<HashMap<Key, Token>>,

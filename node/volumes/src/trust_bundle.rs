@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn a_source_gets_each_certificate_of_the_selected_bundles_once() {
+    fn trust_bundle_source_contains_each_certificate_of_the_selected_bundles_once() {
         let bundle = |name: &str, signer: &str, anchors: &[&str]| {
             let text: String = anchors
                 .iter()

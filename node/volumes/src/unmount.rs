@@ -5,7 +5,7 @@ use node_core::mounts;
 use super::{OperationError, Volumes, blocking};
 
 impl Volumes {
-    /// Has the drivers unpublish the pod's volumes. The next set-up brings them back.
+    /// Has the drivers unpublish the pod's volumes. The next setup of the pod publishes them again.
     pub async fn unmount(&self, uid: &str) -> Result<(), OperationError> {
         self.certificates.forget(uid);
         let parts = self.pod_dir(uid).join("volume-subpaths");

@@ -16,10 +16,10 @@ use serde::Deserialize;
 use crate::cluster::ClusterAccess;
 use crate::member;
 
-/// A master that does not respond within this has not taken anything over.
+/// The timeout for asking one master for its CAs and keys. A master that does not respond in time counts as not having applied a rotation.
 const MASTER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What one master says.
+/// The CAs and service account keys that one master reports.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Certificates {
@@ -27,7 +27,7 @@ pub struct Certificates {
     pub service_account_keys: Vec<Issuing>,
 }
 
-/// A CA or a key.
+/// The id, state and expiry of one CA or service account key, as a master reports them.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Issuing {
@@ -36,7 +36,7 @@ pub struct Issuing {
     pub not_after: Option<i64>,
 }
 
-/// What the master at the end of this client says.
+/// Fetches the CAs and service account keys from the master that `client` is connected to.
 pub async fn ask(client: &Client) -> Result<Certificates> {
     let request = http::Request::get(PATH).body(Vec::new())?;
     client
@@ -45,7 +45,7 @@ pub async fn ask(client: &Client) -> Result<Certificates> {
         .context("failed to get the certificate status from the API")
 }
 
-/// Each master, and what it says if it does.
+/// Returns each master's name with the CAs and keys that it reports, or with `None` if it does not respond.
 async fn all(
     cluster: &ClusterAccess,
     client: &Client,
@@ -103,7 +103,7 @@ pub async fn rotate(cluster: &ClusterAccess, client: &Client) -> Result<()> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
     Begin,
-    /// Without `force`, every master must have applied the rotation.
+    /// Finishes the rotation. Without `force`, every master must have applied it.
     Finish {
         force: bool,
     },
@@ -161,7 +161,7 @@ pub async fn show(cluster: &ClusterAccess, client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// CAs and keys as people are shown them.
+/// Formats the CAs and keys as a table for the terminal.
 pub fn table(certificates: &Certificates) -> Table {
     let mut table = Table::new();
     table

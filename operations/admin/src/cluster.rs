@@ -1,4 +1,4 @@
-//! How commands that look at a running cluster reach it.
+//! Connects the admin commands to a running cluster.
 
 mod failover;
 mod locate;
@@ -16,16 +16,16 @@ use tower::ServiceBuilder;
 pub use failover::{Connection, record_masters};
 pub use locate::SHARED;
 
-/// How commands find the cluster.
+/// The flags by which a command finds the cluster: kubeconfig, context and data directory.
 #[derive(Debug, Clone, Default)]
 pub struct ClusterAccess {
-    /// `--kubeconfig` or `KUBECONFIG`. An empty path counts as none.
+    /// The value of `--kubeconfig` or `KUBECONFIG`. An empty path counts as unset.
     pub kubeconfig: Option<PathBuf>,
-    /// `--context`
+    /// The value of `--context`.
     pub context: Option<String>,
-    /// `--data-dir`
+    /// The value of `--data-dir`.
     pub data_dir: Option<PathBuf>,
-    /// The command concerns the master that the kubeconfig names, so no other may respond in its place.
+    /// Whether the command concerns the specific master that the kubeconfig names, so that it must not fail over to another.
     pub is_pinned: bool,
 }
 

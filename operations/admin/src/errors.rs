@@ -1,4 +1,4 @@
-//! Errors as one line for a person.
+//! Formats errors as one human-readable line.
 
 /// Formats an error like `{error:#}`, but prints each cause once, and describes an error of the Kubernetes client in plain words.
 pub fn describe(error: &anyhow::Error) -> String {
@@ -26,7 +26,8 @@ mod tests {
 
     use super::*;
 
-    /// The test uses the Kubernetes client's real errors, so it fails if a new version of the client words them differently.
+    /// Checks that errors of the Kubernetes client are described without debug text. It uses the client's real errors, so it fails if a new
+    /// version of the client words them differently.
     #[test]
     fn kubernetes_client_errors_are_described_without_debug_text() {
         let details =

@@ -22,14 +22,14 @@ pub struct Options {
     pub protocol: Protocol,
 }
 
-/// An end of a connection.
+/// The source or destination of a connection, as the user names it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
     Pod(Key),
     Address(IpAddr),
 }
 
-/// An end of the connection, as the API knows it.
+/// The source or destination of the connection, resolved through the API.
 #[derive(Default)]
 struct End {
     ips: Vec<IpAddr>,
@@ -164,7 +164,7 @@ async fn at_address(client: &Client, ip: IpAddr) -> Result<End> {
     })
 }
 
-/// The namespaces of `pods`, and their policies.
+/// Fetches the namespaces of `pods` and their NetworkPolicies.
 async fn policies(client: &Client, pods: impl Iterator<Item = &Pod>) -> Result<State> {
     let (mut state, mut budget) = (State::default(), Budget::default());
     let names: BTreeSet<_> = pods.map(|pod| pod.key.namespace.as_str()).collect();

@@ -19,7 +19,7 @@ pub struct Options {
     pub cluster: ClusterAccess,
     /// The changes to list or purge.
     pub query: Query,
-    /// None is the namespace of the kubeconfig's context.
+    /// The namespace whose changes are listed or purged; `None` means the namespace of the kubeconfig's context.
     pub namespace: Option<String>,
     pub all_namespaces: bool,
     /// The number of changes to show; 0 shows all.
@@ -27,9 +27,9 @@ pub struct Options {
     pub diff: bool,
     pub show_secrets: bool,
     pub output: Output,
-    /// Delete the changes, instead of listing them.
+    /// Whether to delete the changes instead of listing them.
     pub purge: bool,
-    /// Purge without asking.
+    /// Whether to purge without asking for confirmation.
     pub yes: bool,
 }
 

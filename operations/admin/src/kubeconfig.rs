@@ -23,22 +23,22 @@ const NAME_CHARACTERS: usize = 8;
 pub struct Options {
     pub cluster: ClusterAccess,
     pub destination: Destination,
-    /// The name of the cluster and its context; none derives it from the cluster's identity.
+    /// The name of the cluster and its context in the kubeconfig; `None` derives it from the cluster's identity.
     pub name: Option<String>,
-    /// Another address that leads to a master.
+    /// An alternative address of a master, to put in the kubeconfig.
     pub server: Option<String>,
     /// The namespace of the context, and of the user's role.
     pub namespace: Option<String>,
-    /// None keeps the caller's credentials.
+    /// The new user for whom credentials are issued; `None` keeps the caller's credentials.
     pub user: Option<User>,
 }
 
 /// Where the kubeconfig is written.
 pub enum Destination {
     Stdout,
-    /// Merged into `~/.kube/config`.
+    /// The kubeconfig is merged into `~/.kube/config`.
     DefaultFile,
-    /// Merged into this file.
+    /// The kubeconfig is merged into this file.
     File(PathBuf),
 }
 

@@ -21,7 +21,7 @@ const POLL: Duration = Duration::from_millis(500);
 
 pub struct Options {
     pub cluster: ClusterAccess,
-    /// The version to go to. Without it, the version is shown.
+    /// The Kubernetes version to change to. If `None`, the current version is only shown.
     pub version: Option<KubernetesVersion>,
     pub dry_run: bool,
     /// How long to wait for the masters, and then for the nodes.
@@ -57,7 +57,8 @@ pub async fn run(options: Options) -> Result<()> {
     Ok(())
 }
 
-/// Returns the cluster's version and the state of its masters, or `None` from a master that is too old to have a choice.
+/// Returns the cluster's Kubernetes version and the state of its masters, or `None` if the master is too old to support a choice of
+/// versions.
 pub async fn get(client: &Client) -> Result<Option<Listing>> {
     match client.request(Request::get(PATH).body(Vec::new())?).await {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
@@ -169,7 +170,7 @@ pub(crate) fn next_version(git_version: &str) -> Option<KubernetesVersion> {
     (version::in_git_version(git_version)? >= version::first_with(next)).then_some(next)
 }
 
-/// Says when the support of `version` ends, and how to get the next one.
+/// Returns a message that says when the support of `version` ends, and how to get the next version.
 pub(crate) fn summary(version: KubernetesVersion, is_newest: bool) -> String {
     let end = version.end_of_life();
     let mut text = format!("Kubernetes: {version}, which upstream maintains until {end}");
@@ -184,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_newer_version_is_offered_only_if_the_master_has_it() {
+    fn newer_kubernetes_version_is_offered_only_if_the_master_supports_it() {
         for (reported, expected) in [
             ("v1.36.0+xebec.0.5.0", Some(KubernetesVersion::V1_37)),
             ("v1.36.0+xebec.0.4.0", None),

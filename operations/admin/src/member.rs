@@ -1,4 +1,4 @@
-//! `xebec member`: the masters' members of the store, through the API of any master.
+//! `xebec member`: manages the members of the store's cluster, through the API of any master.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use kube::Client;
 use masters::PATH;
 use serde::Deserialize;
 
-/// A master's response that lists all of them.
+/// A master's response that lists all members of the store.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Members {
     pub members: Vec<Member>,
-    /// The one that answered.
+    /// The information about the master that sent the response.
     #[serde(rename = "self")]
     pub own: Own,
 }
@@ -24,22 +24,22 @@ pub struct Members {
 #[serde(rename_all = "camelCase")]
 pub struct Member {
     pub id: String,
-    /// Empty until it has started.
+    /// The member's name, which is empty until the member has started.
     pub name: String,
     #[serde(rename = "peerURLs")]
     pub peer_urls: Vec<String>,
     #[serde(rename = "clientURLs")]
     pub client_urls: Vec<String>,
-    /// The URL of its API, if it is alive.
+    /// The URL of the member's API server, if the member is alive.
     #[serde(rename = "apiURL")]
     pub api_url: Option<String>,
-    /// Masters of the first release report none.
+    /// The member's Xebec version. Masters of the first release report none.
     pub version: Option<String>,
     pub votes: bool,
     pub leads: bool,
     #[serde(default)]
     pub witness: bool,
-    /// What a witness reports; none if it has no heartbeat.
+    /// The health problems that a witness reports; `None` if it has no heartbeat.
     pub problems: Option<Vec<health::Problem>>,
 }
 
@@ -50,10 +50,10 @@ pub struct Own {
     pub revision: i64,
     pub raft_term: u64,
     pub db_size_bytes: u64,
-    /// By flag, the digests of the settings that all masters must share.
+    /// The digests of the settings that all masters must share, keyed by flag name.
     pub settings: Option<BTreeMap<String, String>>,
     pub snapshots: Option<masters::backups::Report>,
-    /// Masters before 0.4 report none.
+    /// The cluster's redundancy as this master sees it. Masters before 0.4 report none.
     pub redundancy: Option<masters::redundancy::Redundancy>,
 }
 
@@ -75,18 +75,18 @@ impl Member {
         }
     }
 
-    /// The URL of its API, for display.
+    /// Returns the URL of the member's API server, for display.
     pub fn api(&self) -> &str {
         self.api_url.as_deref().unwrap_or("<none>")
     }
 }
 
-/// All masters, as the one that responds knows them.
+/// Lists all members of the store, as the responding master knows them.
 pub async fn list(client: &Client) -> Result<Members> {
     ask(client, Request::get(PATH).body(Vec::new())?).await
 }
 
-/// Removes a master by its id or name; returns those that are left.
+/// Removes a member by its id or name, and returns the remaining members.
 pub async fn remove(client: &Client, member: &str) -> Result<Members> {
     ask(
         client,
@@ -95,7 +95,7 @@ pub async fn remove(client: &Client, member: &str) -> Result<Members> {
     .await
 }
 
-/// Gives a learner its vote; returns all masters.
+/// Promotes a learner to a voting member, and returns all members.
 pub async fn promote(client: &Client, member: &str) -> Result<Members> {
     let request = Request::post(format!("{PATH}/{member}/promote")).body(Vec::new())?;
     ask(client, request).await

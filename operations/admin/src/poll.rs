@@ -1,4 +1,4 @@
-//! Polls for a condition that has no event: a service that starts, a machine that comes back.
+//! Polls for a condition that cannot be watched, such as a service having started or a machine being reachable again.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/wait`.
 

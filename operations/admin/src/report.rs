@@ -1,4 +1,5 @@
-//! `xebec report`: one text file for a bug report. A part that cannot be read says so, and the rest is written.
+//! `xebec report`: writes one text file for a bug report. If a part cannot be read, the file notes that, and the other parts are still
+//! written.
 
 mod machine;
 
@@ -20,13 +21,13 @@ type Section = (String, String);
 
 pub struct Options {
     pub cluster: ClusterAccess,
-    /// None is all namespaces that the caller may see.
+    /// The namespace to report on; `None` means all namespaces that the caller may see.
     pub namespace: Option<String>,
-    /// The file to create; `-` is standard output, and none is a name with the time.
+    /// The file to create. `-` means standard output, and `None` a file whose name includes the current time.
     pub file: Option<PathBuf>,
-    /// Further logs, whose ends are included.
+    /// Additional log files, whose last lines are included in the report.
     pub log_files: Vec<PathBuf>,
-    /// Include the last lines of containers that fail.
+    /// Whether to include the last log lines of failing containers.
     pub pod_logs: bool,
 }
 

@@ -1,6 +1,6 @@
-//! `xebec status`: the cluster at a glance with its problems, or one readiness check for scripts.
+//! `xebec status`: an overview of the cluster with its problems, or one readiness check for scripts.
 //!
-//! It is needed most when little works, so every source is asked on its own, and one that fails is a problem to show.
+//! It is needed most when the cluster is broken, so every source is queried independently, and a source that fails is shown as a problem.
 
 mod backup;
 mod local;
@@ -30,17 +30,18 @@ use local::Local;
 pub use nodes::list as nodes;
 pub use rows::all as rows;
 
-/// A server that does not respond within this is not ready.
+/// The timeout after which a server that has not responded counts as not ready.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the health checks of this machine's own service report, each as `check: cause. Fix: …`.
+/// Returns the problems that the health checks of this machine's own service report, each as `check: cause. Fix: …`.
 pub async fn local_problems(cluster: &ClusterAccess) -> Vec<String> {
     let mut problems = Problems::default();
     Local::ask(cluster, &mut problems).await;
     problems.0.into_iter().map(|(_, problem)| problem).collect()
 }
 
-/// Who has a problem, and `check: cause. Fix: …`. Two sources may report the same.
+/// The problems found, each as the name of who has it and the text `check: cause. Fix: …`. It is a set because two sources may report the
+/// same problem.
 #[derive(Default)]
 struct Problems(BTreeSet<(String, String)>);
 
@@ -51,7 +52,7 @@ impl Problems {
     }
 }
 
-/// Everything that was found out. A part that could not be read is `None`.
+/// The cluster status that `xebec status` has gathered. A part that could not be read is `None`.
 #[derive(Default)]
 pub struct Status {
     summary: String,
@@ -124,7 +125,7 @@ pub async fn show(cluster: &ClusterAccess, output: Output) -> Result<()> {
 }
 
 impl Status {
-    /// Everything but the workloads, and the client that was used. Fails only if it finds no cluster.
+    /// Gathers the whole status except the workloads, and returns it with the client that was used. Fails only if it finds no cluster.
     pub async fn gather(cluster: &ClusterAccess) -> Result<(Self, Option<Client>)> {
         let mut status = Self::default();
         let local = Local::ask(cluster, &mut status.problems).await;
@@ -212,7 +213,8 @@ impl Status {
         }
     }
 
-    /// The value, or a problem in its place. A permission that the caller lacks is no problem of the cluster.
+    /// Returns the value of `outcome`, or records its error as a problem of `part`. A permission that the caller lacks does not count as a
+    /// problem of the cluster.
     fn unless_failed<T>(&mut self, part: &str, outcome: Result<T>) -> Option<T> {
         const FIX: &str = "see the other problems, and the master's log";
         let record = |error| {

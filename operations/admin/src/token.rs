@@ -20,7 +20,7 @@ use masters::settings;
 
 use crate::cluster::ClusterAccess;
 
-/// Says where to join if the masters have one address. Not on standard output, which scripts take as the token.
+/// Prints the address at which to join, if the masters share one address. It does not use standard output, which scripts read as the token.
 pub async fn print_hint(cluster: &ClusterAccess, role: Role) -> Result<()> {
     let vip = settings::saved_api_vip(&cluster.data_dir());
     // A kubeconfig may lead to another cluster than this machine's.
@@ -37,7 +37,7 @@ pub async fn print_hint(cluster: &ClusterAccess, role: Role) -> Result<()> {
     Ok(())
 }
 
-/// Makes a token at the master that `client` talks to.
+/// Creates a join token through the master that `client` is connected to.
 pub async fn create(
     cluster: &ClusterAccess,
     client: kube::Client,
@@ -54,7 +54,7 @@ pub async fn create(
     Ok(JoinToken { ca_hash, bootstrap })
 }
 
-/// When a token that is made now ends; never for 0.
+/// Returns the expiry time of a token that is created at `now` with this `ttl`, or `None` for a `ttl` of 0, which never expires.
 fn expiration(ttl: &str, now: Timestamp) -> Result<Option<Timestamp>> {
     if ttl == "0" {
         return Ok(None);
@@ -144,7 +144,7 @@ pub async fn list(client: kube::Client) -> Result<()> {
     Ok(())
 }
 
-/// The rest of a token's life in its largest unit.
+/// Formats a token's remaining lifetime in its largest unit.
 fn time_left(expires: Option<&str>, now: Timestamp) -> String {
     let Some(expires) = expires else {
         return "<forever>".to_owned();
@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_to_live_are_added_to_now() {
+    fn token_expiration_is_now_plus_the_ttl_and_an_invalid_ttl_is_rejected() {
         let now = Timestamp::from_second(1_000).unwrap();
         let at = |ttl| expiration(ttl, now).map(|end| end.map(|end| end.as_second()));
         assert_eq!(at("24h").unwrap(), Some(1_000 + 86_400));
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn remaining_time_is_shown_in_one_unit() {
+    fn remaining_token_lifetime_is_shown_in_one_unit() {
         let now = Timestamp::from_second(0).unwrap();
         assert_eq!(time_left(None, now), "<forever>");
         assert_eq!(time_left(Some("1970-01-01T23:00:00Z"), now), "23h");

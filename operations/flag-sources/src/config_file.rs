@@ -24,7 +24,7 @@ const WHOLE_LISTS: [&str; 8] = [
     "service-cidr",
 ];
 
-/// The names and values of a file.
+/// Reads a configuration file, and returns its keys and values.
 pub fn read(file: &Path, command: &Flags) -> Result<Map<String, Value>> {
     let text = text_file::read(file)
         .with_context(|| format!("cannot read the configuration file {}", file.display()))?;
@@ -49,7 +49,7 @@ fn in_file(file: &Path) -> String {
     format!("in the configuration file {}", file.display())
 }
 
-/// The names and values of a file's text.
+/// Parses the text of a configuration file into its keys and values.
 pub fn parse(text: &str, command: &Flags) -> Result<Map<String, Value>> {
     let (typed, written) = yaml::parse(text)?;
     let entries = match &typed {
@@ -98,7 +98,7 @@ fn meant(flag: &Flag, typed: &Value, written: &Value) -> Value {
     }
 }
 
-/// The words of a command line that mean the same as the entries.
+/// Converts the entries of a configuration file to the equivalent command-line arguments.
 pub fn flags_of(entries: Map<String, Value>, command: &Flags) -> Result<Vec<String>> {
     let mut flags = Vec::new();
     for (name, value) in entries {

@@ -1,4 +1,4 @@
-//! The flags of one of Xebec's commands, as far as their sources must know them.
+//! A description of the flags of one Xebec command, with the properties that are needed to read them from files and variables.
 
 /// The flags of a command.
 #[derive(Clone, Debug, Default)]
@@ -22,13 +22,13 @@ pub struct Flag {
     pub value_type: ValueType,
     /// Whether a repeated flag adds a value, instead of replacing it.
     pub is_list: bool,
-    /// Whether the value is one of a few words.
+    /// Whether the flag's value must be one of a fixed set of words.
     pub has_choices: bool,
     pub has_default: bool,
 }
 
 impl Flag {
-    /// The aliases, and then the main name.
+    /// Returns the flag's aliases, followed by its main name.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.aliases.iter().chain([&self.name]).map(String::as_str)
     }
@@ -37,11 +37,11 @@ impl Flag {
 /// The forms in which a flag is written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Takes {
-    /// `--name`
+    /// The flag takes no value: `--name`.
     Nothing,
-    /// `--name` or `--name=VALUE`
+    /// The flag takes an optional value: `--name` or `--name=VALUE`.
     OptionalValue,
-    /// `--name VALUE` or `--name=VALUE`
+    /// The flag requires a value: `--name VALUE` or `--name=VALUE`.
     #[default]
     Value,
 }

@@ -1,4 +1,5 @@
-//! Translates k3s' flags and `K3S_…` variables into Xebec's flags, before clap sees them. What is no word of k3s passes unchanged.
+//! Translates k3s' flags and `K3S_…` variables into Xebec's flags, before clap sees them. Arguments that are not specific to k3s pass
+//! through unchanged.
 
 #[cfg(test)]
 mod page;
@@ -16,7 +17,7 @@ use crate::{Flags, Takes, boolean};
 pub use table::long_name;
 use table::{ANY_COMPONENT, COMMANDS, Effect, FLAGS, NO_SUCH_SETTING, Row};
 
-/// An unknown key that is this close to a flag is probably a misspelling of it.
+/// The maximum edit distance at which an unknown key is assumed to be a misspelling of a flag.
 const MAX_TYPO_EDITS: usize = 2;
 /// The flags that take a value for each IP family. k3s also takes the two values from two flags.
 const DUAL_STACK: [&str; 5] = [
@@ -29,7 +30,7 @@ const DUAL_STACK: [&str; 5] = [
 
 pub type Environment = BTreeMap<OsString, OsString>;
 
-/// Says what to run instead of a command that only k3s has.
+/// Fails if `name` is a subcommand that only k3s has, with an error that says what to run instead.
 pub fn check_command(name: &OsStr) -> Result<()> {
     match COMMANDS.iter().find(|(command, _)| name == *command) {
         Some((command, instead)) => bail!("`{command}` is a command of k3s: use `{instead}`"),
@@ -45,10 +46,10 @@ pub struct Role {
     pub invalid_values: Box<InvalidValues>,
 }
 
-/// Gives one sentence for each flag of a line whose value is invalid.
+/// A function that returns an error sentence for each flag of a command line whose value is invalid.
 type InvalidValues = dyn Fn(&Line) -> Vec<String>;
 
-/// The flags of one command, gathered from the weakest source to the strongest.
+/// The translated flags of one command, gathered from the lowest-priority source to the highest.
 pub struct Translation<'c> {
     role: &'c Role,
     line: Line,
@@ -58,13 +59,13 @@ pub struct Translation<'c> {
 #[derive(Default)]
 pub struct Line {
     pub arguments: Vec<OsString>,
-    /// About words that have no effect.
+    /// The notices about given settings that have no effect.
     pub notices: Vec<String>,
-    /// What set each flag last, unless that was the flag itself on the command line.
+    /// The source that last set each flag, keyed by flag name. Flags that were given directly on the command line are omitted.
     pub sources: BTreeMap<String, String>,
 }
 
-/// A word as the user wrote it. It has no value, which may be a secret.
+/// A setting's name as the user wrote it, and its file, for messages. It omits the value, which may be a secret.
 #[derive(Clone, Copy)]
 struct Origin<'a> {
     word: &'a str,
@@ -80,7 +81,7 @@ impl std::fmt::Display for Origin<'_> {
     }
 }
 
-/// `name=value` or `name`.
+/// Splits `name=value` or `name` into the name and the optional value.
 pub fn split(flag: &str) -> (&str, Option<&str>) {
     flag.split_once('=')
         .map_or((flag, None), |(name, value)| (name, Some(value)))
@@ -90,7 +91,7 @@ fn is_false(value: Option<&str>) -> bool {
     value.is_some_and(|value| matches!(boolean(value), Ok(false)))
 }
 
-/// The flag and its value for a `--kubelet-arg` that sets the node's name or address.
+/// Translates a `--kubelet-arg` that sets the node's name or address to Xebec's flag and its value.
 fn identity(argument: &str) -> Option<(&'static str, &str)> {
     let (name, value) = kubelet_config::split_argument(argument);
     match (name.as_str(), value) {
@@ -186,7 +187,8 @@ impl<'c> Translation<'c> {
         }
     }
 
-    /// k3s skips the keys that it does not know, so files that are in use have collected some.
+    /// Skips an unknown key with a notice. It is not an error because k3s skips unknown keys too, so configuration files in use often have
+    /// some.
     fn skip_unknown(&mut self, origin: Origin<'_>, name: &str) {
         let flags = self.role.flags.0.iter().map(|flag| flag.name.as_str());
         let mut similar =
@@ -199,7 +201,7 @@ impl<'c> Translation<'c> {
         self.no_effect(origin, why);
     }
 
-    /// Fails with everything that must change.
+    /// Returns the translated command line, or an error that lists all settings that must be changed.
     pub fn finish(mut self) -> Result<Line> {
         self.lower_node_name();
         // If there is only one, clap or the kubelet's settings report it, with more help.
@@ -220,7 +222,8 @@ impl<'c> Translation<'c> {
         Ok(self.line)
     }
 
-    /// k3s and the kubelet convert a node's name to lower case, as the API requires. A machine without a node keeps its name.
+    /// Converts `--node-name` to lower case, as k3s and the kubelet do because the API requires it. A machine without a node keeps its
+    /// name.
     fn lower_node_name(&mut self) {
         let arguments = &mut self.line.arguments;
         let has_node = self.role.flags.find("kubelet-arg").is_some()
@@ -232,8 +235,9 @@ impl<'c> Translation<'c> {
         }
     }
 
-    /// Whether an empty value means that the setting is not set, as in k3s. Templates leave such values behind. An empty value that
-    /// replaces an earlier one is passed on, and the place of the data is never guessed.
+    /// Returns whether an empty value of this flag means that it is unset, as in k3s, since templates leave such values behind. This does
+    /// not apply if the empty value overrides an earlier one, nor to `config` and `data-dir`, since the location of the data is never
+    /// guessed.
     fn may_be_left_empty(&self, name: &str) -> bool {
         let flag = format!("--{name}=");
         let mut earlier = self.line.arguments.iter();
@@ -314,7 +318,8 @@ impl<'c> Translation<'c> {
         }
     }
 
-    /// Passes on the items that matter to the cluster. Unlike `--feature-gates`, it only warns about those that are safe to ignore.
+    /// Passes on the feature gates in `list` that affect the cluster. Unlike `--feature-gates`, it only warns about gates that are safe to
+    /// ignore.
     fn feature_gates(&mut self, origin: Origin<'_>, list: &str) {
         const FLAG: &str = "feature-gates";
         for item in Switch::list(list) {

@@ -9,7 +9,7 @@ pub mod k3s;
 
 pub use flags::{Flag, Flags, Takes, ValueType};
 
-/// A truth value as Go reads it.
+/// Parses a boolean as Go does.
 pub fn boolean(text: &str) -> anyhow::Result<bool> {
     component_helpers::parse_bool(text)
         .ok_or_else(|| anyhow::anyhow!("{text:?} is neither true nor false"))

@@ -74,7 +74,7 @@ const MIGRATED_TO_CSI: [&str; 7] = [
     "vsphereVolume",
 ];
 
-/// The component that an object belongs to, and what to show of it.
+/// Returns the add-on that an object belongs to, and the text under which the report shows the object.
 pub fn find(resource: &str, object: &Value) -> Option<(&'static Component, String)> {
     let has = |annotation| object.annotation(annotation).is_some();
     let component = match (resource, object.namespace(), object.name()) {

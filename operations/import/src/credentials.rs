@@ -27,7 +27,7 @@ pub enum CredentialsError {
 /// The old cluster's CAs and keys, which keep its kubeconfigs, tokens and kubelets valid.
 #[derive(Default)]
 pub struct Credentials {
-    /// Name and content of each file of `DATA_DIR/server/tls`; the CA first.
+    /// The name and content of each file for `DATA_DIR/server/tls`, the CA first.
     pub files: Vec<(&'static str, String)>,
     pub is_k3s: bool,
     /// The names in the old API server's certificate.
@@ -154,7 +154,8 @@ fn pkcs8(der: Vec<u8>) -> Vec<u8> {
     curves.into_iter().find_map(ec).or_else(rsa).unwrap_or(der)
 }
 
-/// The certificates of `NAME.crt`, the first of which belongs to the key.
+/// Reads the CA `name` from `dir`. Returns the certificates of `NAME.crt`, with the one that matches the private key first, and that key in
+/// PEM.
 fn authority(dir: &Path, name: &str) -> Result<(Vec<String>, String), CredentialsError> {
     let path = dir.join(format!("{name}.crt"));
     let mut certificates = pki::certificates(&read(&path)?);

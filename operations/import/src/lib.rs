@@ -1,8 +1,8 @@
-//! cluster-import: what Xebec makes of another Kubernetes cluster's datastore and keys (ADR 0092).
+//! cluster-import: converts another Kubernetes cluster's datastore and keys for Xebec (ADR 0092).
 //!
-//! The caller feeds a [`Converter`] every key of the source, and stores what it returns. Each value is decrypted (`encryption`),
-//! brought to the stored version (`versions`), and noted in a [`Survey`], from which the cluster's settings and the report come.
-//! None of that writes a file or knows Xebec's store. [`migrate`] then moves each machine, and retires the old add-ons.
+//! The caller feeds a [`Converter`] every key of the source, and stores what it returns. Each value is decrypted (`encryption`), converted
+//! to the stored version (`versions`), and noted in a [`Survey`], from which the cluster's settings and the report come. None of that
+//! writes a file or knows Xebec's store. [`migrate`] then moves each machine, and retires the old add-ons.
 
 mod components;
 mod convert;

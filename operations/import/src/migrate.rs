@@ -25,12 +25,12 @@ use unit::Unit;
 
 const PLAN_ONLY: &str = "Nothing was changed. Add --apply to carry this plan out.";
 
-/// The flags of every step.
+/// The flags that all steps of `xebec migrate` share.
 #[derive(Clone, Copy)]
 pub struct Options {
-    /// Carry the plan out, instead of only printing it.
+    /// Whether to apply the plan, instead of only printing it.
     pub apply: bool,
-    /// Leave out the settings that Xebec does not support, instead of failing.
+    /// Whether to skip the settings that Xebec does not support, instead of failing.
     pub skip_unsupported: bool,
 }
 
@@ -42,7 +42,7 @@ pub struct OwnFlags {
     pub label_rules: &'static LabelRules,
 }
 
-/// How far this machine has come on its way into a cluster of Xebec.
+/// The progress of this machine's migration into a Xebec cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct MachineState {
     pub is_master: bool,
@@ -90,7 +90,7 @@ fn survey(part: Part, own: OwnFlags) -> Result<Plan> {
     }
 }
 
-/// What an earlier step or the operator has put into Xebec's configuration is not overwritten.
+/// Adjusts the plan so that it does not overwrite settings that an earlier step or the operator has put into Xebec's configuration.
 fn keep_installed_settings(plan: &mut Plan) -> Result<()> {
     let file = plan.service.config_file();
     if file.exists() {
@@ -113,7 +113,7 @@ fn keep_installed_settings(plan: &mut Plan) -> Result<()> {
 }
 
 impl Plan {
-    /// The `xebec install` that the plan amounts to.
+    /// Returns the `xebec install` command line that applies the plan.
     pub fn install_command(&self, overrides: &[String]) -> Vec<OsString> {
         let mut line = Vec::from(["xebec", "install", self.service.role].map(String::from));
         line.extend((self.part == Part::Node).then(|| "--no-start".into()));
@@ -124,7 +124,7 @@ impl Plan {
         line.into_iter().map(OsString::from).collect()
     }
 
-    /// Adds the operator's own flags, and the step that must come before this one.
+    /// Completes the plan with the operator's own flags, and with the migration step that must be run first, if any.
     pub fn complete(&mut self, overrides: &[String], state: MachineState) {
         self.preconditions
             .extend(precondition(self.part, state).map(str::to_owned));
@@ -133,7 +133,7 @@ impl Plan {
         }
     }
 
-    /// Fails unless the plan can be carried out. Returns false if it is only to be shown.
+    /// Returns whether to apply the plan, or false if it is only to be shown. Fails if the plan cannot be applied.
     pub fn is_to_apply(&self, options: Options) -> Result<bool> {
         ensure!(
             options.skip_unsupported || self.settings.unsupported.is_empty(),
@@ -149,7 +149,7 @@ impl Plan {
         Ok(true)
     }
 
-    /// The last step, once Xebec is installed. Only a node's old service is still enabled then.
+    /// Disables the old service as the last step, once Xebec is installed. Only a node's old service is still enabled at that point.
     pub fn disable_old_service(&self) -> Result<()> {
         if self.part == Part::Node {
             machine::output("systemctl", &["disable", self.old_service])?;
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_step_names_what_must_come_before_it() {
+    fn each_migration_step_names_its_missing_precondition() {
         for (part, facts, expected) in [
             (Part::ControlPlane, "master", Some("run `xebec import`")),
             (Part::ControlPlane, "master begun", None),

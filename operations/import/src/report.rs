@@ -1,4 +1,4 @@
-//! What an import and its dry run print.
+//! The report that an import and its dry run print.
 
 use std::fmt::{self, Display, Formatter};
 
@@ -23,7 +23,7 @@ const POLICY_FLAGS: [&str; 8] = [
     "audit-policy",
 ];
 
-/// The findings as text.
+/// The findings of an import, formatted as text.
 pub struct Report<'a> {
     pub survey: &'a Survey,
     pub credentials: &'a Credentials,

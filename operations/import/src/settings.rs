@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use prost::Message;
 use serde_json::Value;
 
-/// Why the cluster's settings are not known.
+/// An error in determining the old cluster's settings.
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
     #[error(transparent)]
@@ -36,7 +36,8 @@ pub struct Sources {
     api_address: Option<std::net::IpAddr>,
 }
 
-/// A protobuf message of which only field 2 is read: in the envelope that is the object, and in a RangeAllocation its range.
+/// A protobuf message of which only field 2 is decoded. In the storage envelope that field is the object, and in a RangeAllocation it is
+/// the range.
 #[derive(Message)]
 struct SecondField {
     #[prost(bytes = "vec", tag = "2")]

@@ -26,7 +26,7 @@ pub enum SurveyError {
          `xebec snapshot restore` restores other data of etcd"
     )]
     NoCluster,
-    /// Fields of a later version would be lost without a trace.
+    /// The source cluster's Kubernetes version is too new, so its newer fields would be lost silently.
     #[error(
         "it is of Kubernetes 1.{minor}, and this Xebec reads up to {newest}: use a newer Xebec",
         newest = KubernetesVersion::NEWEST
@@ -54,7 +54,8 @@ pub struct Survey {
     has_default_class: bool,
     has_local_class: bool,
     root_ca: Option<String>,
-    /// The highest Kubernetes minor version among kubelets, API servers and kubeadm's configuration, and that its kinds need.
+    /// The source's Kubernetes minor version: the highest that its kubelets, API servers or kubeadm's configuration report, or that its
+    /// stored kinds require.
     minor: u32,
 }
 
@@ -113,8 +114,8 @@ impl Survey {
         self.minor = self.minor.max(minor.unwrap_or(0));
     }
 
-    /// The key and the value of the StorageClass `local`, for a cluster without a default class. The first start would create it as
-    /// the default, and claims without a class would no longer bind to the volumes that were prepared for them.
+    /// Returns the key and the value of the StorageClass `local` if the source cluster has no default class. Otherwise the first start
+    /// would create it as the default, and claims without a class would no longer bind to the volumes that were prepared for them.
     pub fn local_class(&self) -> Option<(Bytes, Bytes)> {
         if self.has_default_class || self.has_local_class || self.sources.disables("local-storage")
         {
@@ -140,7 +141,7 @@ impl Survey {
         !self.unsupported.is_empty()
     }
 
-    /// The settings of the new cluster; those in `given` take precedence.
+    /// Determines the settings of the new cluster. The values in `given` take precedence.
     pub fn conclude(
         &self,
         credentials: &Credentials,

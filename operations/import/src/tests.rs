@@ -16,7 +16,7 @@ fn convert(converter: &mut Converter, path: &str, stored: impl AsRef<[u8]>) -> O
     Some(serde_json::from_slice(&converted.unwrap()?.1).unwrap())
 }
 
-/// An object with the name `a` and nothing else.
+/// Returns a protobuf-encoded object of this kind that has only the name `a`.
 fn protobuf(api_version: &str, kind: &str) -> Vec<u8> {
     let field = |number: u8, bytes: &[u8]| [&[number << 3 | 2, bytes.len() as u8], bytes].concat();
     let meta = [field(1, api_version.as_bytes()), field(2, kind.as_bytes())].concat();
@@ -25,7 +25,7 @@ fn protobuf(api_version: &str, kind: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_stored_version_is_converted_or_reported() {
+fn object_stored_in_an_older_api_version_is_converted_or_reported() {
     for (resource, group, kind, stored, expect) in [
         (
             "endpointslices",
@@ -159,7 +159,7 @@ fn only_services_of_the_k3s_load_balancer_lose_their_addresses() {
 }
 
 #[test]
-fn an_object_keeps_the_fields_of_a_newer_version_and_gains_none() {
+fn imported_object_keeps_fields_of_a_newer_version_and_gains_no_new_ones() {
     let stored = protobuf("storage.k8s.io/v1", "CSINode");
     let old = convert(&mut converter(), "csinodes/a", stored).unwrap();
     assert_eq!(old.get("status"), None);

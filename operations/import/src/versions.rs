@@ -53,7 +53,7 @@ fn reads_as_v1(api_version: &str, kind: &str) -> bool {
     }
 }
 
-/// The object with today's defaults, as a current kube-apiserver would read it.
+/// Decodes a stored built-in object and applies the current defaults, as a current kube-apiserver would.
 pub fn built_in(kind: &Kind, stored: &[u8]) -> Result<Value, ConvertError> {
     let v1 = kind.api_version("v1");
     let (mut object, written_as) = if is_protobuf(stored) {

@@ -26,7 +26,7 @@ use crate::Role;
 
 pub(crate) use master::responds as master_responds;
 
-/// For the datastore with its reserve, and a few images.
+/// The free disk space that the preflight check requires, which is enough for the datastore with its reserve and a few images.
 const MIN_FREE_BYTES: u64 = 1 << 30;
 
 /// The flag, address and port of a TCP listener.
@@ -39,14 +39,14 @@ pub struct Options {
     pub advertise_address: Option<IpAddr>,
     /// The primary address of `--node-ip`.
     pub node_ip: Option<IpAddr>,
-    /// Where the machine's address is looked for if no flag names it.
+    /// The options for detecting the machine's address if no flag gives it.
     pub address_search: Search,
     /// The cluster's settings. A node knows none before it has joined.
     pub settings: Option<ClusterSettings>,
     pub listeners: Vec<Listener>,
     /// The listeners for metrics, without which a master runs too.
     pub optional_listeners: Vec<Listener>,
-    /// Why a master could not start with its addresses.
+    /// The error, if a master could not start with its addresses.
     pub address_error: Option<anyhow::Error>,
     /// The findings of the check `security`, which loads a master's flags and files as its start does.
     pub security: Vec<PreflightFailure>,
@@ -54,7 +54,7 @@ pub struct Options {
     pub addons: Option<Vec<PreflightFailure>>,
     /// The flags with which a master founds or joins a cluster, or `None` for another role.
     pub master: Option<masters::Options>,
-    /// Why the start would reject `--log-level`, or an agent's `--token`.
+    /// The error, if the start would reject `--log-level` or an agent's `--token`.
     pub flag_error: Option<anyhow::Error>,
     /// The file of `--write-kubeconfig`.
     pub kubeconfig_copy: Option<PathBuf>,
@@ -89,12 +89,13 @@ const CHECKS: [(&str, Check); 13] = [
     ("disk", disk),
 ];
 
-/// Prints what is lacking, and with `all` what is not. An error if the machine cannot work so.
+/// Runs all preflight checks and prints the failures; with `all` it also prints the checks that pass. Returns an error if any failure is
+/// fatal.
 pub async fn report(options: Options, all: bool) -> Result<()> {
     report_some(options, all, |_| true).await
 }
 
-/// The same for the checks whose names count.
+/// Runs and prints the preflight checks like [`report`], but only those whose names `counts` accepts.
 pub async fn report_some(mut options: Options, all: bool, counts: fn(&str) -> bool) -> Result<()> {
     let mut found: Vec<_> = CHECKS.map(|(name, check)| (name, check(&options))).into();
     found.push(("security", std::mem::take(&mut options.security)));
@@ -188,7 +189,7 @@ fn kernel(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
         .map_or_else(Vec::new, |_| node::check_kernel())
 }
 
-/// A Node whose name the API rejects would never register.
+/// Checks that the node's name is valid, since a Node whose name the API rejects would never register.
 fn node_name(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
     let Some(node) = &role.node else {
         return Vec::new();
@@ -240,7 +241,7 @@ fn registries(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
     errors.chain(warnings).collect()
 }
 
-/// A node runs without its credential providers, so their errors are only warnings.
+/// Checks the configuration of the image credential providers. Errors are only warnings, since a node runs without the providers.
 fn credentials(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
     let runtime = role.node.as_ref().map(|node| &node.kubelet.runtime);
     let error = runtime.and_then(node::check_credential_providers);

@@ -20,20 +20,20 @@ use serde_json::{Map, Value};
 
 use crate::{Role, check};
 
-/// Image archives that packages bring.
+/// The directories in which packages install image archives.
 const IMAGES: [&str; 2] = ["/usr/share/xebec/images", "/opt/xebec/share/xebec/images"];
 const TOKEN: &str = "XEBEC_TOKEN=";
 const START_TIMEOUT: Duration = Duration::from_secs(180);
-/// Each poll is a process, and work for PID 1.
+/// The interval at which the service's state is polled. It is long because each poll starts a process and makes work for PID 1.
 const STATE_POLL: Duration = Duration::from_secs(1);
-/// A usual start is over sooner, and prints no causes.
+/// The interval at which the causes of a slow start are printed. A usual start finishes sooner, and prints none.
 const PROGRESS_PERIOD: Duration = Duration::from_secs(10);
 
 pub struct Options {
     pub role: Role,
-    /// Write the files and enable the service, but do not start it.
+    /// Whether to write the files and enable the service without starting it.
     pub no_start: bool,
-    /// The entries of the configuration file; none if the installed file has them all.
+    /// The entries to write to the configuration file; `None` if the installed file already has them all.
     pub settings: Option<Map<String, Value>>,
     /// Whether a master's flags have `--cluster-reset`, which a service must not have.
     pub cluster_reset: bool,
@@ -41,7 +41,7 @@ pub struct Options {
     pub kubeconfig_copy: Option<PathBuf>,
 }
 
-/// `preflight` runs the checks that must pass before anything is written.
+/// Runs `xebec install`. `preflight` runs the checks that must pass before anything is written.
 pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> Result<()> {
     let (role, service) = (&args.role, args.role.service);
     refuse_what_cannot_be(&args)?;
@@ -168,7 +168,7 @@ fn refuse_what_cannot_be(args: &Options) -> Result<()> {
     data_dir::check(&role.data_dir)
 }
 
-/// Keeps the one before it, to go back to.
+/// Writes the service's configuration file, and keeps a copy of the previous one for a rollback.
 fn install_config(service: Service, text: &str) -> Result<()> {
     fs::create_dir_all(CONFIG_DIR)?;
     if let Ok(previous) = fs::read(service.config_file()) {
@@ -177,7 +177,7 @@ fn install_config(service: Service, text: &str) -> Result<()> {
     Ok(atomic_file::write_private(&service.config_file(), text)?)
 }
 
-/// The path that the service runs.
+/// Installs this binary unless a package has done so, and returns the path that the service runs.
 fn install_binary(service: Service) -> Result<&'static str> {
     let own = std::env::current_exe()?;
     if own == Path::new(PACKAGED) && service.has_packaged_unit() {
@@ -189,7 +189,7 @@ fn install_binary(service: Service) -> Result<&'static str> {
     Ok(program)
 }
 
-/// Other variables of the file stay, such as those of a proxy.
+/// Sets or removes the token in the service's environment file. Other variables in the file, such as those of a proxy, are kept.
 fn set_token(service: Service, token: Option<&str>) -> Result<()> {
     let file = service.environment_file();
     let text = if file.exists() {
@@ -208,7 +208,7 @@ fn set_token(service: Service, token: Option<&str>) -> Result<()> {
     Ok(())
 }
 
-/// A value as both systemd's `EnvironmentFile` and a shell read it.
+/// Quotes a value so that both systemd's `EnvironmentFile` and a shell read it correctly.
 fn quoted(value: &str) -> String {
     if value
         .chars()
@@ -270,7 +270,7 @@ impl Progress {
     }
 }
 
-/// Starts the service again, and waits until it is ready or has ended.
+/// Starts or restarts the service, and waits until it is ready or has exited.
 pub async fn start(service: Service) -> Result<()> {
     let (name, init) = (service.name(), service.init());
     let (before, _) = init.state()?;

@@ -7,17 +7,17 @@ use machine::service::Service;
 use masters::join_token;
 use masters::pre_shared::PreSharedToken;
 
-/// What a machine is to be.
+/// The role that a machine is installed for (master, node or witness), with its settings.
 pub struct Role {
     pub service: Service,
     pub data_dir: PathBuf,
-    /// None is the host's name.
+    /// The node's name; `None` means the host name.
     pub node_name: Option<String>,
-    /// None for a machine that runs no pods.
+    /// The settings of the node agent; `None` for a machine that runs no pods.
     pub node: Option<Node>,
-    /// The master that it joins at.
+    /// The URL of the master through which the machine joins.
     pub master: Option<String>,
-    /// Never empty.
+    /// The value of `--token`, which is never an empty string.
     pub token: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! `xebec uninstall`: undoes `xebec install`. The configuration goes last, so that a run that was interrupted can be repeated.
+//! `xebec uninstall`: undoes `xebec install`. The configuration is removed last, so that a run that was interrupted can be repeated.
 //!
 //! Upstream: `cmd/kubeadm/app/cmd/reset.go`.
 

@@ -30,9 +30,9 @@ pub struct Options {
     pub cluster: ClusterAccess,
     /// Packages or binaries of the new version. Each machine uses the first that it can run.
     pub files: Vec<PathBuf>,
-    /// Go to the version that each machine ran before the last upgrade.
+    /// Whether to roll back to the version that each machine ran before the last upgrade.
     pub rollback: bool,
-    /// Check everything and print the plan; restart nothing.
+    /// Whether to only run the checks and print the plan, without restarting anything.
     pub dry_run: bool,
     /// The command that connects to a machine.
     pub ssh: String,
@@ -43,7 +43,7 @@ pub struct Options {
     /// How long a machine must stay healthy before the next one is upgraded.
     pub settle: Duration,
     pub no_snapshot: bool,
-    /// Go back even if the cluster uses features that the older version ignores.
+    /// Whether to downgrade even if the cluster uses features that the older version ignores.
     pub force: bool,
 }
 
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_leader_is_the_last_master_and_nodes_never_run_a_newer_version() {
+    fn upgrade_restarts_the_leader_last_of_the_masters_and_nodes_are_never_newer() {
         let machines = [
             ("leader", Service::SERVER),
             ("follower", Service::SERVER),

@@ -97,7 +97,7 @@ fn is_link_local(address: IpAddr) -> bool {
     matches!(address, IpAddr::V4(address) if address.is_link_local())
 }
 
-/// Decides from one poll after another whether the address has changed.
+/// Detects, from successive polls, whether the machine's address has changed.
 #[derive(Default)]
 struct Change {
     /// The interface on which the current address was last seen.

@@ -15,7 +15,8 @@ use crate::service::Service;
 const POLL: Duration = Duration::from_secs(1);
 /// Where local volumes are, below the data directory; often a link to a second disk.
 pub const VOLUMES: &str = "agent/storage";
-/// The files of which an unfinished restore, join or rejoin leaves one, without a store. The next start completes the operation.
+/// The marker files of an unfinished restore, join or rejoin, which leaves one of them and no store. The next start completes the
+/// operation.
 const UNDER_WAY: [&str; 3] = [
     "server/staging/plan.json",
     "server/joined.json",

@@ -8,7 +8,7 @@ pub(super) type Assigned = (String, IpAddr);
 /// The flags of an address that is not stable: `IFA_F_TEMPORARY`, `IFA_F_DADFAILED`, `IFA_F_DEPRECATED` and `IFA_F_TENTATIVE`.
 const UNSTABLE: u32 = 0x01 | 0x08 | 0x20 | 0x40;
 
-/// Where an address is looked for if no flag names it.
+/// The options for detecting the machine's address if no flag gives it.
 #[derive(Clone, Debug)]
 pub struct Search {
     pub is_ipv6: bool,
@@ -65,7 +65,8 @@ fn is_virtual(interface: &str) -> bool {
     interface == "lo" || starts.iter().any(|start| interface.starts_with(start))
 }
 
-/// The address of the other family: on the interface of `primary`, or else the default one.
+/// Returns the machine's address of the IP family that `primary` does not have: one on the interface of `primary`, or else the default
+/// address of that family.
 pub fn second_address(primary: IpAddr) -> Option<IpAddr> {
     let is_ipv6 = !primary.is_ipv6();
     let (interface, _) = addresses().find(|(_, own)| *own == primary).unzip();

@@ -1,7 +1,7 @@
-//! What the machine says about itself: its name, the address that others reach it at, and what its programs print.
+//! Information about the machine: its name, the address at which others reach it, and the output of its programs.
 //!
-//! The modules are Xebec as a service of the machine: its files and init system (`service`), its data disk, its process, and the
-//! socket at which it reports its problems.
+//! The modules cover Xebec as a service of the machine: its files and init system (`service`), its data disk, its process, and the socket
+//! at which it reports its problems.
 
 mod address;
 pub mod data_disk;

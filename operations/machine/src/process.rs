@@ -56,7 +56,7 @@ pub fn lower_oom_score() {
     let _ = std::fs::write("/proc/self/oom_score_adj", "-999");
 }
 
-/// Replaces this process with a new start of the same command line; it keeps its id. Returns only if that fails.
+/// Replaces this process with a new start of the same command line, which keeps the process id. Returns only if that fails.
 pub fn restart() -> Error {
     // The path keeps the process's name. Once a package has replaced the file it leads nowhere, and the version must not
     // change by accident.

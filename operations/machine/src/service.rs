@@ -36,7 +36,7 @@ pub enum State {
     Exited,
 }
 
-/// What commands need of an init system, for one service.
+/// The operations on one service that commands need from an init system.
 pub trait InitSystem: Send + Sync {
     /// Returns whether the machine was booted with this init system.
     fn is_booted(&self) -> bool;
@@ -54,7 +54,7 @@ pub trait InitSystem: Send + Sync {
     fn pid(&self) -> Option<u32>;
     /// The command that prints the end of the log.
     fn log_command(&self, lines: usize) -> String;
-    /// Where an operator finds the log.
+    /// Returns a hint that tells an operator where to find the service's log.
     fn log_hint(&self) -> String;
     /// Returns the command line that an operator types for an action such as `stop`.
     fn command(&self, action: &str) -> String;
@@ -98,7 +98,7 @@ impl Service {
         format!("{CONFIG_DIR}/{}.yaml", self.role).into()
     }
 
-    /// The configuration as it was before `xebec install` last changed it.
+    /// Returns the path of the copy of the configuration from before `xebec install` last changed it.
     pub fn previous_config_file(self) -> PathBuf {
         self.config_file().with_extension("yaml.previous")
     }

@@ -31,12 +31,12 @@ use folder::Folder;
 pub use folder::ON_DEMAND_NAME;
 pub use format::{restore, status};
 
-/// The wait after a snapshot that failed, unless the next one is due sooner.
+/// The retry delay after a failed snapshot, unless the next snapshot is due sooner.
 const RETRY: Duration = Duration::from_secs(300);
 /// The longest single sleep of the snapshot schedule. It is short because timers follow neither changes of the clock nor a machine that
 /// sleeps.
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
-/// How soon a snapshot that was taken on demand is reported.
+/// The interval at which the snapshot directory is checked for on-demand snapshots to report.
 const ON_DEMAND_PERIOD: Duration = Duration::from_secs(3);
 /// The disk space that a snapshot must leave free, since the store may share the disk.
 const SPARE_BYTES: u64 = 256 << 20;

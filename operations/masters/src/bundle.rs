@@ -13,7 +13,7 @@ use file_util::text_file;
 use pki::{CA_RETIRED, ROTATED_FILES, RotatedFiles};
 use serde::{Deserialize, Serialize};
 
-/// The files of the bundle. A file that does not exist is not handed over. To add a file, add a row.
+/// The files of the bundle. A file that does not exist is not passed on to other masters. To add a file, add a row.
 const FILES: &[&str] = &[
     "tls/ca.crt",
     "tls/ca.key",
@@ -38,7 +38,7 @@ const TAKING_OVER: &str = "tls/taking-over.json";
 /// The files that every bundle must have.
 const NEEDED: [&str; 2] = ["tls/ca.crt", "tls/ca.key"];
 
-/// The files' contents by their paths, in hexadecimal digits.
+/// The files that all masters share, as a map from each file's path to its content in hexadecimal.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Bundle(BTreeMap<String, String>);
@@ -221,7 +221,7 @@ pub fn check_authorities(server: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Whether one of the certificates has this hash of its public key.
+/// Returns whether a certificate in `pem` has a public key with this hash.
 pub fn knows_ca(pem: &str, hash: &[u8; 32]) -> bool {
     let mut hashes = pki::certificates(pem).into_iter();
     hashes.any(|one| node::pem_key_hash(one.as_bytes()).is_ok_and(|found| found == *hash))
@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bundle_is_written_as_it_was_read() {
+    fn bundle_of_shared_files_round_trips_through_json_and_disk() {
         let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         for name in ["tls/ca.crt", "tls/ca.key", "tls/etcd/peer-ca.key"] {
             write_private(&from.path().join(name), name.as_bytes()).unwrap();

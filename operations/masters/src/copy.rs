@@ -1,5 +1,5 @@
-//! A cluster that was restored as a copy has the original's CA, so the original's machines would obey it. Before its API starts, it
-//! forgets where they are (ADR 0098).
+//! Isolates a cluster that was restored as a copy. It has the original's CA, so the original's machines would accept its requests. Before
+//! its API starts, it therefore removes their addresses (ADR 0098).
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ use crate::json_key::{self, KeyError};
 /// The marker file that exists below `DATA_DIR/server` while the cluster is a copy, for commands that do not ask the store.
 pub(crate) const FILE: &str = "copy";
 
-/// Why a copy uploads no snapshot.
+/// The message that explains why a cluster that is a copy uploads no snapshots.
 pub const NO_UPLOAD: &str =
     "this cluster is a copy, and uploads no snapshot until `xebec cluster promote`";
 
@@ -27,7 +27,7 @@ const ADDRESS_FIELDS: [(&str, &str, &str); 3] = [
     ("/registry/services/specs/", "/status/loadBalancer", "ingress"),
 ];
 
-/// Whether the master in `server` belongs to a copy.
+/// Returns whether the master in `server` belongs to a cluster that was restored as a copy of another.
 pub fn is_copy(server: &Path) -> bool {
     server.join(FILE).exists()
 }

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_of_k3s_or_of_a_much_later_version_are_refused() {
+    fn data_directory_of_k3s_or_of_a_much_later_version_is_rejected() {
         let own = version::own().to_string();
         for (file, content, expected) in [
             ("server/version", own.as_str(), None),

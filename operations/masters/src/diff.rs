@@ -1,4 +1,4 @@
-//! The objects that differ between the old data of a repair and the cluster (ADR 0095).
+//! Lists the objects that differ between the cluster and the old data that a repair of a master has set aside (ADR 0095).
 
 mod export;
 

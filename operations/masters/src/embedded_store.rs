@@ -66,7 +66,7 @@ impl EmbeddedStore {
     }
 }
 
-/// The fence of a leader: the Raft term that it was elected in.
+/// Returns the fencing token of a leader, which is the Raft term that it was elected in.
 pub fn fence_of_term(term: u64) -> Bytes {
     Bytes::copy_from_slice(&term.to_be_bytes())
 }

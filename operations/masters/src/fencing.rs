@@ -20,7 +20,7 @@ pub use peer_port::PeerPort;
 /// The file in `DATA_DIR/server` that stores the notice that stopped this master.
 pub const FILE: &str = "left-out.json";
 
-/// A restore or reset has replaced this master's cluster with the one at `api`.
+/// The error for a master that a restore or reset has left out: its cluster was replaced with the one at `api`.
 #[derive(Debug, thiserror::Error)]
 pub enum LeftOut {
     #[error(
@@ -45,7 +45,7 @@ pub struct Fenced {
     notice: watch::Sender<Option<Notice>>,
 }
 
-/// The response to a notice.
+/// A master's response to a fencing notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 enum Response {

@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The prefix of the heartbeat keys. Each master's key is this prefix followed by its name.
 pub(super) const PREFIX: &str = "/xebec/masters/";
-/// How many election timeouts a lease lasts, so that it grows with the distance between masters.
+/// The TTL of a heartbeat's lease, in election timeouts, so that it grows with the distance between masters.
 const TTL_ELECTIONS: f64 = 2.0;
 const RENEW_EVERY: Duration = Duration::from_millis(500);
 /// The timeout of a probe. A master that does not accept a connection in time is not counted as alive for now.

@@ -110,10 +110,10 @@ pub async fn begin(options: &Options, server: &Path, member: &Member<'_>) -> Res
     }
 }
 
-/// What a master does at its start.
+/// How a master obtains its cluster when it starts.
 pub(crate) enum Start {
     Open(Bootstrap),
-    /// It joins at the master with this URL.
+    /// The master joins through the master with this URL.
     Join(String, Token),
 }
 

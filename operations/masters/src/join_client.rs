@@ -180,7 +180,7 @@ fn explained(role: &Role, first: &str, error: kube::Error) -> anyhow::Error {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_join_is_repeated_unless_the_cluster_has_rejected_it_for_good() {
+    fn join_is_retried_unless_the_cluster_has_rejected_it_permanently() {
         for (code, is_final) in [
             (400, true),
             (401, false),

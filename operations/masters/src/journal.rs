@@ -1,4 +1,4 @@
-//! Tells the journal of changes when to pause, by the space of this master's store and the versions of the other masters.
+//! Decides when the journal of changes must pause, from the free space of this master's store and the versions of the other masters.
 
 use history::{Master, Pause, Space};
 use raft_store::Store;
@@ -7,16 +7,16 @@ use raft_store::limits::DISK_RESERVE_BYTES;
 use crate::Versions;
 use crate::version::Version;
 
-/// Older masters record none of their writes, and do not re-encrypt the journal's Secrets.
+/// The first version that supports the journal. Older masters record none of their writes, and do not re-encrypt the journal's Secrets.
 const SINCE: Version = Version::new(0, 4, 0);
-/// What the concurrent deletions of a collection may add after the journal has paused.
+/// The margin for the bytes that concurrent deletions of a collection may still add after the journal has paused.
 const IN_FLIGHT_BYTES: u64 = 48 << 20;
 
-/// This master, as the journal sees it.
+/// The state of this master that decides whether the journal must pause.
 pub struct JournalHost {
     pub store: Store,
     pub versions: Versions,
-    /// 0 is none.
+    /// The store's size quota in bytes, or 0 for no quota.
     pub quota: u64,
 }
 
@@ -47,7 +47,8 @@ impl Master for JournalHost {
     }
 }
 
-/// Rates the bytes that the store uses against its quota, where 0 is none, and the free bytes of its disk.
+/// Classifies the space that is left for the journal, from the bytes that the store has `used`, its `quota` (0 for none), and the `free`
+/// bytes of its disk.
 fn space(used: u64, quota: u64, free: u64) -> Space {
     let percent = |bytes: u64| (bytes * 100).checked_div(quota).unwrap_or(0);
     let margin = IN_FLIGHT_BYTES.clamp(quota / 10, quota / 3);
@@ -65,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_journal_stops_growing_before_it_must_shrink() {
+    fn space_for_the_journal_is_rated_scarce_before_it_is_rated_critical() {
         // All in MiB. The reserve on the disk is 64.
         for (used, quota, free, expected) in [
             (790, 1000, 5000, Space::Enough),

@@ -26,7 +26,7 @@ pub fn decode<T: DeserializeOwned>(key: &Bytes, value: &[u8]) -> Result<T, KeyEr
     })
 }
 
-/// The revision of the key's last change, and its value.
+/// Reads a key that holds JSON, and returns the revision of its last change and its parsed value.
 pub async fn get<T: DeserializeOwned>(
     store: &Store,
     key: Bytes,

@@ -39,5 +39,5 @@ impl PreSharedToken {
     }
 }
 
-/// What to do about a weak token.
+/// The advice that is shown for a weak pre-shared token.
 pub const WEAKNESS_FIX: &str = "use the output of `openssl rand -hex 16`; `xebec token rotate` changes the token of a running cluster";

@@ -1,4 +1,4 @@
-//! What would stop a master's start or its join, found by the same code without changing anything.
+//! Preflight checks for errors that would stop a master's start or join. They use the same code as the start, and change nothing.
 
 mod applicant;
 

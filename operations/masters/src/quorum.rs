@@ -1,4 +1,4 @@
-//! A starting master waits for a majority, and says why it waits.
+//! Makes a starting master wait for a quorum, and reports why it is waiting.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 /// The usual duration of an election. A longer wait for a quorum is explained to the operator.
 const ELECTION: Duration = Duration::from_secs(3);
-/// Only one in this many explanations of the wait is logged.
+/// The sampling rate of the log while a master waits for a quorum: one in this many explanations is logged.
 const LOG_EVERY: u64 = 20;
 const READ_RETRY: Duration = Duration::from_millis(500);
 

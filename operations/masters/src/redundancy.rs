@@ -18,7 +18,7 @@ pub const PEER: &str = "peer";
 const MAX_LAG: Duration = Duration::from_secs(10);
 /// The round-trip time from which a member counts as distant, because users notice that writes wait for it.
 const DISTANT: Duration = Duration::from_millis(50);
-/// How long a repair is still reported when its old data is deleted.
+/// How long a finished repair is still reported if its old data has been deleted.
 const REPAIR_SHOWN: Duration = Duration::from_secs(24 * 3600);
 
 /// One member of the store.

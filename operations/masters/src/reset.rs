@@ -46,7 +46,7 @@ pub fn reset(server: &Path, accepts_loss: bool) -> Result<PathBuf> {
     Ok(aside)
 }
 
-/// Finishes, before a master opens its store, what `xebec snapshot restore` began.
+/// Completes the restore that `xebec snapshot restore` began. A master calls it before it opens its store.
 pub fn adopt_restored(server: &Path, own: Member) -> Result<()> {
     let Some(restored) = StoppedMember::open_if_restored(&server.join(STORE))? else {
         return Ok(());

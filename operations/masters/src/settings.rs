@@ -222,8 +222,8 @@ pub(crate) async fn update(
     }
 }
 
-/// The value of [`KEY`] after a restore that had no readable store to replace. `stored` is the snapshot's value. `original` has
-/// the peer URLs of the snapshot's members if the new cluster is a copy.
+/// Returns the settings record to store under [`KEY`] after a restore that had no readable store to replace. `stored` is the snapshot's
+/// record. `original` has the peer URLs of the snapshot's members if the new cluster is a copy.
 pub(crate) fn restored(
     server: &Path,
     stored: Option<Bytes>,
@@ -257,7 +257,8 @@ pub(crate) fn restored(
     ))
 }
 
-/// The value of [`KEY`] after a restore that keeps the `current` value, with the Kubernetes version of the snapshot, whose value is `stored`.
+/// Returns the settings record to store under [`KEY`] after a restore that keeps the `current` record. Only the Kubernetes version is taken
+/// from the snapshot's record, `stored`.
 pub(crate) fn carried_over(current: &[u8], stored: Option<Bytes>) -> Result<Bytes> {
     let mut record: Record = json_key::decode(&KEY, current)?;
     let stored = stored.map(|json| json_key::decode::<Record>(&KEY, &json));
@@ -309,7 +310,7 @@ fn warn_about_stale_flags(settings: &ClusterSettings, flags: &Values) {
     }
 }
 
-/// The flags of the settings that differ.
+/// Returns the flags of the settings that differ between `a` and `b`, separated by commas.
 fn differing(a: &ClusterSettings, b: &ClusterSettings) -> String {
     let (a, b) = (Values::from(a.clone()), Values::from(b.clone()));
     let all: std::collections::BTreeSet<&String> = a.keys().chain(b.keys()).collect();

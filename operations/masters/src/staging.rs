@@ -21,9 +21,9 @@ const REPLACED: &str = "replaced";
 
 #[derive(Serialize, Deserialize)]
 struct Plan {
-    /// Where the old entries go, relative to `server`.
+    /// The directory to which the old entries are moved, relative to `server`.
     aside: PathBuf,
-    /// Entries that are replaced.
+    /// The names of the entries that are replaced by new ones.
     replace: Vec<String>,
     /// The entries that are removed without a replacement.
     remove: Vec<String>,

@@ -28,7 +28,7 @@ const ATTEMPTS: u32 = 8;
 /// The delay before a failed store call is retried.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// The keys as the store has them.
+/// The masters' CAs and keys as they were read from the store.
 struct StoredKeys {
     /// The decrypted keys, or `None` if they are encrypted with a different server token than this master's.
     bundle: Option<Bundle>,
@@ -179,7 +179,7 @@ async fn put(store: &Store, server: &Path, bundle: &Bundle, revision: i64) -> Re
     Ok(store.with_reserve().txn(txn).await?.succeeded)
 }
 
-/// The value of [`KEY`] that holds this bundle.
+/// Encrypts a bundle into the value that is stored under [`KEY`].
 pub fn encrypted(server: &Path, bundle: &Bundle) -> Result<Bytes> {
     let token = server_token::read_or_create(server)?;
     Ok(encryption::encrypt(&token.bootstrap.secret, &bundle.to_json())?.into())
@@ -207,7 +207,7 @@ pub fn recover(server: &Path, token: &Token) -> Result<()> {
     staging.commit(&[]).map(drop)
 }
 
-/// The bundle in a store, decrypted by the server token or the pre-shared token.
+/// Reads the bundle from a stopped member's store, and decrypts it with the server token or the pre-shared token.
 pub fn bundle_of(member: &StoppedMember, token: &Token) -> Result<Bundle> {
     open_bundle(member.get(KEY)?, &server_token_of(member, token)?)
 }

@@ -26,7 +26,7 @@ const RETRY: Duration = Duration::from_millis(500);
 /// The longest time until the heartbeat of a stopped master expires, even if a new leader has extended its lease.
 const HEARTBEAT_EXPIRES_WITHIN: Duration = Duration::from_secs(15);
 
-/// The write that records this master's version.
+/// Returns the put request that records this master's version.
 pub fn record(name: &str) -> PutRequest {
     PutRequest {
         key: Bytes::from(format!("{PREFIX}{name}")),
@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_write_of_a_master_tells_its_version() {
+    fn version_of_a_master_is_derived_from_its_latest_version_record_or_heartbeat() {
         let (record, heartbeat) = (PREFIX, heartbeat::PREFIX);
         // The prefix of a key, its revision and its value.
         type Write = (&'static str, i64, &'static str);

@@ -19,7 +19,7 @@ pub use signer::keep_signing;
 
 /// The first version that supports witnesses. Older masters would mistake a witness for a master.
 pub const SINCE: Version = Version::new(0, 3, 0);
-/// The key prefixes of a witness's [`Report`] and of the response to the certificate request in it. Each key ends in the member id.
+/// The key prefix of a witness's [`Report`]. Like the key of the response to the certificate request in it, each key ends in the member id.
 pub(crate) const REPORTS: &str = "/xebec/witness/reports/";
 const CERTIFICATES: &str = "/xebec/witness/certificates/";
 
@@ -46,7 +46,7 @@ fn read(store: &Store, prefix: &str, member: u64) -> Option<KeyValue> {
     store.range_serializable(&request).ok()?.kvs.pop()
 }
 
-/// A witness's report, and its lease.
+/// Reads a witness's report, and returns it with the id of its lease.
 fn report(store: &Store, member: u64) -> Option<(Report, i64)> {
     let kv = read(store, REPORTS, member)?;
     Some((serde_json::from_slice(&kv.value).ok()?, kv.lease))

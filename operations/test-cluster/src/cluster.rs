@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The limit on the number of terminated pods, equal to the default of `xebec server`.
 const TERMINATED_PODS_LIMIT: usize = 12_500;
 
-/// What a test cluster is started with. [`ControlPlaneConfig`] explains the fields that it shares.
+/// The options with which a test cluster is started. [`ControlPlaneConfig`] documents the fields that both have.
 pub struct Options {
     /// The API's sockets, which all have the same port. The kubeconfig names the first.
     pub listeners: Vec<TcpListener>,

@@ -1,5 +1,5 @@
-//! What controller-runtime's envtest needs beside a [`crate::Cluster`]: a folder of programs, an `etcd`, and processes that end with
-//! the test.
+//! The pieces that controller-runtime's envtest needs besides a [`crate::Cluster`]: a folder of programs, an `etcd`, and processes that end
+//! with the test.
 
 pub mod assets;
 pub mod etcd;

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 pub(crate) use pod_status::has_ended;
 
-/// A Node is simulated while this label is `true`.
+/// The label that marks a Node as simulated while its value is `true`.
 pub(crate) const LABEL: &str = "xebec.io/simulated";
 
 /// Creates `count` simulated Nodes and their StorageClass, unless they exist. Returns the Nodes' names.

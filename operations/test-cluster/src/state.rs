@@ -37,7 +37,7 @@ pub struct State {
 pub(crate) struct Header {
     pub revision: Revision,
     pub settings: ClusterSettings,
-    /// Whether the objects stem from a real cluster, however often they were saved since.
+    /// Whether the objects originally came from a snapshot of a real cluster, even if they have been saved again since.
     pub is_from_snapshot: bool,
 }
 

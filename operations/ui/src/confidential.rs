@@ -12,7 +12,7 @@ use serde_json::Value;
 
 /// The minimum length of a value that is redacted. A shorter value would match parts of ordinary words.
 const MIN_LENGTH: usize = 6;
-/// The maximum number of Secrets and ConfigMaps that are read, and the timeout for reading them.
+/// The maximum number of Secrets and ConfigMaps that are read.
 const MAX_READS: usize = 200;
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 

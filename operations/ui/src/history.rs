@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_known_parameters_reach_the_api() {
+    fn only_allowed_query_parameters_are_forwarded_to_the_journal_api() {
         let check = |query: &str, expect: Option<&str>| {
             let expect = expect.map(|rest| format!("/apis/history.xebec.io/v1/{rest}"));
             assert_eq!(path(query), expect);

@@ -1,4 +1,4 @@
-//! The rows as text, and the logs of pods that fail.
+//! Formats the UI's rows as text for `xebec report`, and collects the logs of failing pods.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ const MAX_LOGS: usize = 20;
 const LOG_LIMITS: &str = "tailLines=100&limitBytes=65536";
 const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A title and a text for each kind.
+/// Returns the report's sections, each as a title and a text, with one section for each kind of row.
 pub fn sections(rows: &Rows, secrets: &KnownSecrets) -> Vec<(String, String)> {
     let mut kinds = BTreeMap::<&str, Vec<&Row>>::new();
     for row in rows.values() {
@@ -82,7 +82,7 @@ fn without_probe_output(why: &str) -> String {
     }
 }
 
-/// A title and the last lines for each container that fails.
+/// Returns a report section, as a title and the last log lines, for each failing container.
 pub async fn pod_logs(sources: &sources::Sources, rows: &Rows) -> Vec<(String, String)> {
     let failing = rows
         .values()

@@ -25,7 +25,7 @@ const BATCH: Duration = Duration::from_millis(400);
 const METRICS_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(3);
 const RETRY_FORBIDDEN: Duration = Duration::from_secs(60);
-/// The number of objects in one page of a list, and the timeout for one page.
+/// The number of objects in one page of a list request.
 const PAGE: u32 = 500;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::kinds::is_workload;
 use crate::row::{Level, Row, Rows, key};
 
-/// The rows with their causes, and nodes with their usage.
+/// Joins the rows with each other: adds their causes, and to nodes their usage.
 pub fn join(rows: &Rows) -> Rows {
     let (causes, endpoints) = (Causes::new(rows), network::Endpoints::new(rows));
     let joined = |row: &Row| match row.kind {
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_port_that_no_pod_has_is_flagged() {
+    fn service_with_a_target_port_that_no_pod_has_is_flagged() {
         let ports = json!([{"name": "a", "targetPort": "http"}, {"name": "b", "targetPort": 81}]);
         let service = json!({"kind": "Service", "metadata": {"name": "web"}, "spec": {"selector": {"app": "web"}, "ports": ports}});
         for (port, why) in [
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_workload_shows_the_root_cause() {
+    fn failing_workload_row_shows_the_root_cause() {
         let warning = |uid: &str| json!({"kind": "Event", "type": "Warning", "involvedObject": {"uid": uid}, "message": "warned"});
         let waiting = |reason: &str| {
             let (state, last) = (

@@ -47,7 +47,7 @@ async fn auth(front: &Front, token: &str, path: &str, body: Value) -> String {
     response["token"].as_str().unwrap_or_default().to_owned()
 }
 
-/// Starts a front with authentication enabled and the users `root` and `other`, who both have the role `root`.
+/// Starts an etcd API with authentication enabled and the users `root` and `other`, who both have the role `root`.
 async fn enabled() -> (Front, tempfile::TempDir) {
     let mut options = Options::default();
     options.auth.bcrypt_cost = 4;

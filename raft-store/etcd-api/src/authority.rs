@@ -99,7 +99,7 @@ impl Rewriter {
         rest
     }
 
-    /// Bytes that must have arrived before this frame can be inspected.
+    /// Returns the number of bytes that must have arrived before the current frame can be inspected.
     fn wanted(&self) -> usize {
         if self.partial.len() >= FRAME_HEADER && self.is_headers() {
             FRAME_HEADER + self.length()
@@ -349,7 +349,7 @@ mod tests {
         frame
     }
 
-    /// A request's headers with this literal value for `:authority`.
+    /// Builds a HEADERS frame with this literal value for `:authority`.
     fn headers(huffman: bool, value: &[u8]) -> Vec<u8> {
         let mut block = vec![0x83, 0x86, 0x41];
         block.push(value.len() as u8 | if huffman { 0x80 } else { 0 });
@@ -358,7 +358,7 @@ mod tests {
         frame(HEADERS, END_HEADERS, &block)
     }
 
-    /// Feeds a connection in pieces of `size` and returns what comes out after the preface.
+    /// Feeds `frames` to the rewriter in chunks of `size` bytes, and returns its output after the connection preface.
     fn rewritten(frames: &[Vec<u8>], size: usize) -> Vec<u8> {
         let connection = [PREFACE, &frames.concat()].concat();
         let (mut mender, mut out) = (Rewriter::new(), Vec::new());
@@ -398,7 +398,7 @@ mod tests {
     }
 
     proptest! {
-        /// No input causes a panic, and the output does not depend on how the input is split into chunks.
+        /// Checks that no input makes the rewriter panic, and that its output does not depend on how the input is split into chunks.
         #[test]
         fn arbitrary_bytes_never_panic_and_chunking_does_not_change_the_output(payload in proptest::collection::vec(any::<u8>(), 0..80), flags: u8, size in 1usize..40) {
             let frames = [frame(HEADERS, flags | END_HEADERS, &payload), frame(0, 0, &payload)];

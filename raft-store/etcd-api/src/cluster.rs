@@ -30,7 +30,8 @@ impl Front {
         self.header(0)
     }
 
-    /// etcd's strict reconfiguration check: the voters that respond must be a majority of the cluster with one more member.
+    /// Performs etcd's strict reconfiguration check: fails unless the voters that respond would be a majority of the cluster with one more
+    /// member.
     async fn check_quorum_after_add(&self) -> Result<(), store::Error> {
         let holds = || {
             let mut voters = self.store.health().members;

@@ -26,7 +26,7 @@ use crate::limits;
 use crate::serve::{DRAIN_TIMEOUT, HANDSHAKE_TIMEOUT, Service};
 use crate::unary;
 
-/// HTTP/2 flow-control windows, in bytes: per stream, per connection.
+/// The HTTP/2 flow-control window of one stream, in bytes.
 const STREAM_WINDOW: u32 = 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
 const MAX_HEADER_BYTES: u32 = 64 * 1024;

@@ -28,7 +28,7 @@ use crate::require_leader::RequireLeader;
 use crate::serve::Endpoints;
 use crate::splice::WatchServer;
 
-/// All services of one front. Cheap to clone.
+/// The router to all gRPC services and HTTP handlers of one member's API. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Dispatch {
     front: Front,

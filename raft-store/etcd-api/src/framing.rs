@@ -1,4 +1,4 @@
-//! gRPC's framing of the one message that a unary call has. Pure: pieces of a body in, the message out.
+//! Decodes the gRPC framing of a unary call's single message from the chunks of its body. Pure.
 
 use bytes::{Bytes, BytesMut};
 use tonic::{Code, Status};
@@ -70,7 +70,7 @@ fn joined(whole: Bytes, next: Bytes) -> Bytes {
     both.freeze()
 }
 
-/// The length in the frame's header, once that has arrived.
+/// Returns the message length that the gRPC frame header declares, or `None` until the header has arrived.
 fn announced(whole: &[u8]) -> Option<usize> {
     let header = whole.first_chunk::<FRAME_HEADER>()?;
     Some(u32::from_be_bytes([header[1], header[2], header[3], header[4]]) as usize)

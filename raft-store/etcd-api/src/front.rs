@@ -25,9 +25,9 @@ const NO_LEADER_ELECTIONS: u32 = 3;
 /// Options of a member's API; the defaults are etcd's.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Largest write request, bytes (`--max-request-bytes`).
+    /// The maximum size of a write request, in bytes (`--max-request-bytes`).
     pub max_request_bytes: usize,
-    /// Most streams that one connection may have open (`--max-concurrent-streams`).
+    /// The maximum number of streams that one connection may have open (`--max-concurrent-streams`).
     pub max_concurrent_streams: u32,
     /// The maximum number of watchers on one stream. Further watchers are rejected.
     pub max_watchers_per_stream: usize,
@@ -68,9 +68,9 @@ pub struct Front {
     pub(crate) auth: Arc<AuthCache>,
     /// The credentials of the call that this clone serves.
     pub(crate) credentials: Option<Credentials>,
-    /// Permits for watchers.
+    /// The semaphore that limits the number of watchers of all clients together.
     pub(crate) watchers: Arc<Semaphore>,
-    /// Ends the streams that would otherwise never end.
+    /// The token whose cancellation ends the long-lived streams, which would otherwise never end.
     pub(crate) shutdown: CancellationToken,
 }
 
@@ -115,7 +115,7 @@ impl Front {
         })
     }
 
-    /// The header of a response that has no revision of its own.
+    /// Returns a response header with the store's current revision, for a response that has no revision of its own.
     pub(crate) fn current_header(&self) -> Option<pb::ResponseHeader> {
         self.header(self.store.revision())
     }

@@ -209,7 +209,7 @@ where
     post(handler).fallback(async || only_post())
 }
 
-/// The JSON texts of a body.
+/// Parses the JSON texts of a request body, one after another.
 fn texts<Q: DeserializeOwned>(body: &[u8]) -> impl Iterator<Item = serde_json::Result<Q>> {
     let values = serde_json::Deserializer::from_slice(body).into_iter();
     values.map(|value: serde_json::Result<Value>| {

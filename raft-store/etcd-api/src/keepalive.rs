@@ -13,7 +13,7 @@ const INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);
 /// How long a client may take to answer a ping before its connection is closed.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The pings of one connection.
+/// The keepalive ping state of one connection.
 pub(crate) struct Keepalive {
     pings: PingPong,
     /// The timer for the next ping or, while a ping is outstanding, for the deadline of its response.

@@ -5,7 +5,7 @@
 pub const MAX_STREAMS: u32 = 16_384;
 /// The number of responses to reads that one connection's client may leave unread. Further reads on the connection wait.
 pub const UNREAD_RESPONSES: usize = 256;
-/// Responses up to this size are not counted as unread, bytes.
+/// The size in bytes up to which a response does not count towards the limit on unread responses.
 pub const SMALL_RESPONSE_BYTES: usize = 4 * 1024;
 /// How long a client may leave a response, or a chunk of a long response, unread before sending is aborted.
 pub const UNREAD_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! The Maintenance service. There is one format of data, so nothing to downgrade to.
+//! The Maintenance service. It supports no downgrade, since there is only one data format.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc/maintenance.go`.
 

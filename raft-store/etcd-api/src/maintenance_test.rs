@@ -72,8 +72,8 @@ async fn a_snapshot_that_lacks_bytes_ends_with_an_error() {
     );
 }
 
-/// kube-apiserver serves consistent reads from its cache only with etcd versions that answer progress requests correctly: from 3.4.31 and
-/// 3.5.13 on.
+/// Checks that the reported etcd version lets kube-apiserver serve consistent reads from its cache. It does that only with versions that
+/// answer progress requests correctly: from 3.4.31 and 3.5.13 on.
 #[tokio::test]
 async fn reported_version_enables_consistent_reads_from_the_api_server_cache() {
     let (front, _dir) = front(Options::default()).await;

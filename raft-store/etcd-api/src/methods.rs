@@ -9,7 +9,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// The name in metrics.
+    /// Returns the name of this call type in metrics labels.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Unary => "unary",
@@ -33,7 +33,7 @@ macro_rules! methods {
     };
 }
 
-/// Every method; its index here is its number in metrics.
+/// All gRPC methods of the API. A method's index in this table is its number in the metrics.
 pub(crate) const METHODS: &[Method] = methods! {
     "etcdserverpb.KV": Range Unary, RangeStream ServerStream, Put Unary, DeleteRange Unary, Txn Unary, Compact Unary;
     "etcdserverpb.Watch": Watch BidiStream;

@@ -28,7 +28,7 @@ pub(crate) const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
-/// Counters; clones share the values.
+/// The API's counters of calls, bytes and health checks. Clones share the values.
 #[derive(Clone)]
 pub(crate) struct Metrics(Arc<Counters>);
 
@@ -142,7 +142,7 @@ impl Metrics {
         add(counter, 1);
     }
 
-    /// Plain counters with their names and help.
+    /// Returns the name, help text and value of each counter that has no labels.
     pub fn counters(&self) -> [(&'static str, &'static str, u64); 6] {
         let counters = &self.0;
         [

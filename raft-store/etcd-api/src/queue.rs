@@ -151,7 +151,7 @@ impl Front {
     }
 }
 
-/// The request for the key of the waiter who came first.
+/// Builds the range request for the oldest key under `prefix`, which is that of the first waiter.
 fn oldest_key(prefix: &[u8]) -> store::RangeRequest {
     store::RangeRequest {
         range: KeyRange::prefix(prefix.to_vec()),

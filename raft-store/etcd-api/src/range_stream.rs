@@ -80,7 +80,7 @@ fn check(request: &RangeRequest) -> Result<(), Status> {
     }
 }
 
-/// The task that reads a range. Each way of reading sends the keys, and returns the last chunk.
+/// The task that reads the range of a `RangeStream` call. Each of its read methods sends the keys in chunks, and returns the last chunk.
 struct Reader {
     front: Front,
     chunks: mpsc::Sender<pb::RangeResponse>,
@@ -125,8 +125,8 @@ impl Reader {
         }
     }
 
-    /// Reads a range that has a limit or a past revision. A read with a limit counts all keys behind it, so only the few reads that list the
-    /// keys have one. As in etcd, the stream fails if its revision is compacted meanwhile.
+    /// Reads, page by page, a range that has a limit or a past revision. A read with a limit counts all keys after it, so only the few
+    /// reads that list the keys use a limit. As in etcd, the stream fails if its revision is compacted meanwhile.
     async fn read_pages(&self, request: RangeRequest) -> Result<pb::RangeResponse, Status> {
         let mut left = Some(request.limit).filter(|n| *n > 0).unwrap_or(i64::MAX);
         let mut listing = RangeRequest {

@@ -37,7 +37,7 @@ use crate::threads;
 
 /// How long a client may take for its part of a handshake.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a connection may be silent at first, or an HTTP/1 connection wait for the next request's head.
+/// The timeout for a new connection's first bytes, and for the headers of the next request on an HTTP/1 connection.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// How long requests in progress may still take after a shutdown.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);

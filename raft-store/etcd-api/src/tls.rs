@@ -46,10 +46,11 @@ pub enum TlsError {
 }
 
 impl TlsFiles {
-    /// A configuration for HTTP/2 and HTTP/1.1.
+    /// Builds the TLS server configuration for HTTP/2 and HTTP/1.1.
     ///
     /// # Errors
-    /// A file is missing, or does not hold what it should.
+    ///
+    /// Fails if a file is missing or has invalid content.
     pub fn server_config(&self) -> Result<Arc<ServerConfig>, TlsError> {
         let builder = match &self.trusted_ca_file {
             Some(path) => {

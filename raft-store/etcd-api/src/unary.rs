@@ -1,6 +1,7 @@
-//! The KV calls straight from HTTP/2 frames, without the layers that streams, compression and routing need.
+//! The fast path for unary KV calls, which handles them directly from HTTP/2 frames, without the layers that streams, compression and
+//! routing need.
 //!
-//! Behaviour is that of the service in `kv.rs`, whose functions are called here.
+//! Its behaviour is that of the service in `kv.rs`, whose functions are called here.
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
@@ -99,8 +100,8 @@ impl From<Body> for Reply {
     }
 }
 
-/// Reads the request, executes it, sends the response. A client that has gone away is no error. `unread` are the permits of
-/// the connection's reads.
+/// Reads a unary request, executes it, and sends the response. It is not an error if the client has disconnected. `unread` limits the
+/// connection's unread responses to reads.
 pub(crate) async fn respond(
     service: Arc<Service>,
     unread: Arc<Semaphore>,

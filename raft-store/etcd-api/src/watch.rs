@@ -27,11 +27,11 @@ const ALL_WATCHERS: i64 = -1;
 /// The id of a watcher that was never created.
 pub(crate) const NO_WATCHER: i64 = -1;
 
-/// Where the responses of a stream go.
+/// The sender of a watch stream's queue of responses.
 pub(crate) type Responses = mpsc::Sender<Result<WatchReply, Status>>;
 
 impl Front {
-    /// Serves the watchers of one stream until the client goes away.
+    /// Serves the watchers of one stream until the client disconnects.
     pub(crate) fn watch_stream<S>(
         &self,
         requests: S,
@@ -52,7 +52,7 @@ impl Front {
     }
 }
 
-/// A watcher's task; it ends when this is dropped.
+/// A handle to a watcher's task, which ends when the handle is dropped.
 struct Watcher {
     queries: mpsc::Sender<Query>,
     task: tokio::task::JoinHandle<()>,

@@ -35,7 +35,7 @@ fn creates(count: usize) -> Vec<Result<pb::WatchRequest, Status>> {
     (0..count).map(|_| create(false)).collect()
 }
 
-/// A watcher's id, whether it was cancelled, and why.
+/// The fields of a watch response that the tests compare: the watcher's id, whether it was cancelled, and the reason.
 type Reported = (i64, bool, String);
 
 fn made(id: i64) -> Reported {

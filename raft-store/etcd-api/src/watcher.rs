@@ -42,7 +42,7 @@ pub(crate) enum Query {
     Resume,
 }
 
-/// What a client wants to watch.
+/// A watcher that a client has requested, with its options and its watch in the store.
 pub(crate) struct Target {
     /// The watcher's id, which is set once it is certain that the watcher will be created.
     pub id: i64,

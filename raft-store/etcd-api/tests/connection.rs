@@ -131,7 +131,8 @@ async fn errors_carry_their_grpc_code_and_message() {
     server.end().await;
 }
 
-/// A request's size is that of the message that etcd would log for it: for a put with a two-byte key, the value plus 26 bytes.
+/// Checks that the request size limit is exact. A request's size is that of the message that etcd would log for it: for a put with a
+/// two-byte key, the value plus 26 bytes.
 #[tokio::test(flavor = "multi_thread")]
 async fn request_size_limit_is_exact_to_the_byte() {
     const AROUND: usize = 26;

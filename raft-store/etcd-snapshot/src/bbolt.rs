@@ -89,7 +89,7 @@ impl Database {
         self.pages * self.page_size
     }
 
-    /// The names and headers of the buckets.
+    /// Returns an iterator over the names and headers of the database's buckets.
     pub fn buckets(&self) -> Result<Rows<'_>, Error> {
         Ok(self.below(self.page(self.root)?))
     }

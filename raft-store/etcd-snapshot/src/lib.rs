@@ -1,4 +1,5 @@
-//! etcd-snapshot: reads what `etcdctl snapshot save` writes, a bbolt file and its SHA-256. It never writes, and knows no store.
+//! etcd-snapshot: reads the files that `etcdctl snapshot save` writes, which are a bbolt database and its SHA-256. It never writes, and
+//! does not depend on the store.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/schema`.
 
@@ -60,7 +61,7 @@ pub struct Lease {
     pub ttl: i64,
 }
 
-/// Users with the hashes of their passwords, and roles.
+/// The authentication data in an etcd snapshot: users with the hashes of their passwords, and roles.
 pub struct Auth {
     pub is_enabled: bool,
     /// The auth revision, as eight big-endian bytes.
@@ -70,7 +71,7 @@ pub struct Auth {
     pub roles: Vec<(Bytes, Bytes)>,
 }
 
-/// What `etcdctl snapshot status` of etcd 3.5 shows.
+/// The status of a snapshot, as `etcdctl snapshot status` of etcd 3.5 shows it.
 #[derive(Default)]
 pub struct Status {
     pub hash: u32,
@@ -129,7 +130,7 @@ impl Snapshot {
         Ok(all.remove(key.as_bytes()).unwrap_or_default())
     }
 
-    /// The history, oldest first.
+    /// Returns an iterator over the changes in the snapshot's history, oldest first.
     pub fn changes(&self) -> Result<impl Iterator<Item = Result<Change, Error>>, Error> {
         Ok(self.rows("key")?.map(|row| {
             let (key, value) = row?;
@@ -206,7 +207,7 @@ impl Snapshot {
     }
 }
 
-/// A snapshot without its history.
+/// A view of a snapshot that has only the latest version of each existing key, without the history.
 pub struct Latest {
     snapshot: Snapshot,
     pub revision: i64,

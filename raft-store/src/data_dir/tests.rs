@@ -43,7 +43,7 @@ fn opening_removes_replaced_and_unadopted_generations() {
 }
 
 #[test]
-fn identity_is_kept_and_checked() {
+fn data_directory_keeps_its_identity_and_rejects_another_cluster_or_a_newer_format() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path();
     let shown = path.display();

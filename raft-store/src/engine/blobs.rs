@@ -19,7 +19,7 @@ pub(super) fn configure(family: Family, options: &mut Options) {
     options.set_blob_gc_age_cutoff(1.0);
 }
 
-/// Bytes in the blob files of one family.
+/// The byte counts of one column family's blob files.
 #[derive(Clone, Copy, Debug)]
 pub struct BlobUsage {
     pub live: u64,

@@ -1,4 +1,5 @@
-//! A large value is stored once, in `rev`, and its `current` row refers to it (ADR 0151).
+//! References between rows: a large value is stored only once, in the column family `rev`, and its row in `current` refers to it (ADR
+//! 0151).
 
 use rocksdb::ReadOptions;
 

@@ -99,7 +99,7 @@ fn revision_key(data: &[u8]) -> bool {
     true
 }
 
-/// An engine without a row.
+/// A storage engine that has no rows.
 struct EmptyEngine;
 
 impl Read for EmptyEngine {
@@ -150,7 +150,7 @@ fn identity(data: &[u8]) -> bool {
     true
 }
 
-/// A batch with every command.
+/// Returns a sample batch that contains every kind of command.
 pub fn batch() -> Batch {
     let put = PutRequest {
         key: "key".into(),

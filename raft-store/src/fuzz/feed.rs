@@ -10,7 +10,7 @@ use rand::{Rng, SeedableRng};
 use super::Target;
 use super::cost::Cost;
 
-/// How long a long run stays with one target.
+/// How long a long fuzz run stays with one target before it moves to the next.
 const TURN: Duration = Duration::from_millis(100);
 /// Edge-case numbers for decoders of text and of varints.
 const NUMBERS: [&str; 6] = [
@@ -22,7 +22,7 @@ const NUMBERS: [&str; 6] = [
     "0.5",
 ];
 
-/// Does the short run, which checks that every sample is accepted and that mutated samples do no harm.
+/// Runs the short fuzz test, which checks that every sample is accepted and that mutated samples do no harm.
 pub fn check(targets: &[&Target]) {
     for target in targets {
         let samples = (target.samples)();
@@ -36,8 +36,8 @@ pub fn check(targets: &[&Target]) {
     }
 }
 
-/// Does the long run, as a program with the arguments `[SEED] [SECONDS] [TARGET]`. The time is shared among the targets whose name contains
-/// `TARGET`.
+/// Runs the long fuzz test, as a program with the arguments `[SEED] [SECONDS] [TARGET]`. The time is shared among the targets whose name
+/// contains `TARGET`.
 pub fn command(targets: &[&Target]) {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let number = |at: usize, default| {
@@ -86,7 +86,7 @@ fn feed(target: &Target, samples: &[Vec<u8>], seed: u64, number: u64) {
     }
 }
 
-/// A well-formed input that was edited, cut, doubled, or replaced by noise.
+/// Generates fuzz input `number` for `seed`: a sample that is randomly edited, truncated or duplicated, or else pure noise.
 fn input(samples: &[Vec<u8>], seed: u64, number: u64) -> Vec<u8> {
     let mut random = StdRng::seed_from_u64(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ number);
     if random.random_ratio(1, 16) {

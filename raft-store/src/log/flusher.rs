@@ -33,7 +33,7 @@ use crate::metrics::Metrics;
 use crate::raft::{LogId, TypeConfig, Vote, Votes};
 use crate::threads;
 
-/// Records that wait to be written, in order.
+/// The queue of log records that wait to be written, in order.
 #[derive(Default)]
 pub struct Queue {
     bytes: Vec<u8>,
@@ -91,7 +91,7 @@ impl Waiter {
     }
 }
 
-/// What the log's users and the flusher share.
+/// The state that the log's users share with the flusher.
 pub struct Shared {
     pub state: Mutex<State>,
     queue: Mutex<Queue>,
@@ -113,7 +113,7 @@ pub struct Shared {
     checkpoint_due: Arc<tokio::sync::Notify>,
     /// The disk of the member, once the member is running.
     pub disk: OnceLock<Arc<Disk>>,
-    /// The first damage that a read met. Errors lose their type on the way through openraft.
+    /// The first damage that a read has encountered. It is kept here because errors lose their type on the way through openraft.
     pub(super) damage: OnceLock<Damage>,
     metrics: Metrics,
 }
@@ -269,7 +269,7 @@ impl Votes for Shared {
     }
 }
 
-/// The writer's own state.
+/// The state of the log's only writer: its segments, buffers and last written positions.
 pub struct Flusher {
     pub directory: Directory,
     pub active: Option<Appender>,
@@ -277,9 +277,9 @@ pub struct Flusher {
     pub blocks: Blocks,
     pub spares: SpareMaker,
     pub next_number: u64,
-    /// Segments on disk, ascending. They stay open, so that one that is deleted can be written back.
+    /// The segments on disk, in ascending order. They stay open, so that a segment that is deleted externally can be written back.
     pub segments: Vec<Segment>,
-    /// The segment that was last recorded as the newest.
+    /// The number of the segment that the head marker last recorded as the newest.
     pub head: Option<u64>,
     /// The number of a segment that was truncated externally while it was being written. Its length no longer shows that once it has been
     /// written to the end.
@@ -374,7 +374,8 @@ impl Flusher {
         }
     }
 
-    /// Requests a checkpoint when a log without compression would need one, so that a start has no more to decode.
+    /// Requests a checkpoint if the log's uncompressed size has reached the checkpoint limit, so that a start decodes no more than it would
+    /// without compression.
     fn check_size(&mut self, shared: &Shared, state: &State) {
         let segment_bytes = self.directory.segment_bytes();
         if self.unchecked_bytes < segment_bytes {

@@ -76,12 +76,12 @@ impl LogHandle {
         durable.await.is_ok()
     }
 
-    /// Compresses records from now on. The data directory must durably have a format that allows it.
+    /// Makes the log compress its records from now on. The data directory must durably have a format that allows it.
     pub fn compress(&self) {
         self.shared.compresses.store(true, Ordering::SeqCst);
     }
 
-    /// The damage that a read has met.
+    /// Returns the first damage that a read of the log has encountered, if any.
     pub fn damage(&self) -> Option<&Damage> {
         self.shared.damage.get()
     }

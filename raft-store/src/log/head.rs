@@ -47,7 +47,7 @@ fn parse(name: &str) -> Option<(u64, u64)> {
     Some((u64::from_str_radix(number, 16).ok()?, length.parse().ok()?))
 }
 
-/// Records that `segment` holds durable records.
+/// Updates the head marker to name `segment` as the newest segment with durable records.
 pub fn set_head(directory: &Directory, segment: &Segment) -> io::Result<()> {
     let path = directory.path();
     let new = path.join(format!(

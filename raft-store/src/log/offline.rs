@@ -28,7 +28,7 @@ pub struct Offline {
     damage: Option<Damage>,
 }
 
-/// Entries read at a time.
+/// The number of log entries that are read at a time.
 const ENTRIES_AT_ONCE: u64 = 64;
 const MISSING: &str = "its segments are missing";
 

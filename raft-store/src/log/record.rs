@@ -102,7 +102,8 @@ impl Record {
     }
 }
 
-/// Begins the header of the last record in `out`, which is at `start`, and pads the record; returns its padded length.
+/// Writes the first fields of the header of the last record in `out`, which begins at `start`, and pads the record. Returns its padded
+/// length.
 fn frame(out: &mut Vec<u8>, start: usize, kind: u8, format: u8) -> usize {
     let payload = out.len() - start - HEADER;
     let header = &mut out[start..start + HEADER];
@@ -118,7 +119,7 @@ fn frame(out: &mut Vec<u8>, start: usize, kind: u8, format: u8) -> usize {
     out.len() - start
 }
 
-/// Appends a record of [`Record::encode`] to `out`, compressed if that pays; returns its padded length there.
+/// Appends a record from [`Record::encode`] to `out`, compressed if that saves enough space. Returns its padded length in `out`.
 pub fn compress(record: &[u8], out: &mut Vec<u8>) -> usize {
     let (start, payload) = (out.len(), payload_len(record));
     out.extend_from_slice(&record[..HEADER]);
@@ -153,7 +154,7 @@ fn checksum(bytes: &[u8], segment: u64) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&segment.to_le_bytes()), bytes)
 }
 
-/// A record whose checksum holds, not yet decoded.
+/// A log record whose checksum has been verified, but which is not decoded yet.
 #[derive(Clone, Debug)]
 pub struct Framed {
     kind: u8,
@@ -246,7 +247,7 @@ pub fn decode_foreign(data: &Bytes) -> bool {
     taken
 }
 
-/// The payload of an entry that carries `batch`.
+/// Returns a fuzzing sample: the record payload of a log entry that carries `batch`.
 pub fn sample_records(batch: &Batch) -> Vec<u8> {
     let entry = Entry {
         log_id: crate::raft::log_id(3, 5),

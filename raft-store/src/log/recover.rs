@@ -8,14 +8,14 @@ use super::state::{Position, State};
 use crate::config::OpenError;
 use crate::damage::log_read_failed;
 
-/// The log as it was found.
+/// The result of recovering the log at a start.
 pub struct Recovered {
     pub state: State,
     /// The segment to continue appending to and the offset in it, or `None` if a new segment is needed.
     pub active: Option<(Segment, u64)>,
-    /// The number a new segment takes.
+    /// The number to give the next new segment.
     pub next_number: u64,
-    /// Segments on disk, ascending.
+    /// The numbers of the segments on disk, in ascending order.
     pub segments: Vec<u64>,
     /// The number of bytes of a torn write that were truncated from the end of the log.
     pub torn_bytes: u64,

@@ -1,4 +1,4 @@
-//! Torn and damaged logs: cut at every byte, and with every byte flipped.
+//! Tests of recovering torn and damaged logs, which are truncated at every byte or have each byte flipped.
 
 use std::fs;
 use std::path::Path;
@@ -158,7 +158,7 @@ async fn a_segment_whose_creation_was_interrupted_leaves_no_gap() {
 }
 
 #[tokio::test]
-async fn truncated_records_never_come_back() {
+async fn records_truncated_with_a_torn_tail_never_reappear() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
     let mut bytes = sample(&path).await;
@@ -225,8 +225,8 @@ async fn truncation_purge_and_votes_survive_a_restart() {
     }
 }
 
-/// A segment begins with the commit position from before it, not with the one that its entries are about to establish, because those
-/// entries may be torn and replaced by others.
+/// Checks that the stored commit index never covers entries that a torn write may lose. A segment begins with the commit position from
+/// before it, not with the one that its entries are about to establish, because those entries may be torn and replaced by others.
 #[tokio::test]
 async fn commit_index_never_covers_entries_that_a_torn_write_may_lose() {
     let dir = tempfile::tempdir().unwrap();

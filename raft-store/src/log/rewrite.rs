@@ -13,7 +13,7 @@ use super::storage::LogReader;
 use crate::raft::{LogId, Vote};
 use crate::{OpenError, limits};
 
-/// What a log holds apart from its entries.
+/// The log's metadata apart from its entries: the vote, and the ids of the last purged, committed and appended entries.
 #[derive(Debug, Default, PartialEq)]
 struct Bounds {
     vote: Option<Vote>,

@@ -203,7 +203,7 @@ impl Directory {
         }
     }
 
-    /// Makes created, renamed and removed names durable.
+    /// Syncs the directory, so that the creation, renaming and removal of its files are durable.
     pub fn sync(&self) -> io::Result<()> {
         open_with_retry(|| File::open(&self.path))?.sync_all()
     }

@@ -12,7 +12,7 @@ use std::thread::JoinHandle;
 use super::segment::{Directory, preallocate};
 use crate::{limits, threads};
 
-/// Makes spare segments, one at a time.
+/// Prepares spare log segments in the background, one at a time.
 pub struct SpareMaker {
     directory: Directory,
     stopping: Arc<AtomicBool>,

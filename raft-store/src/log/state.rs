@@ -1,4 +1,4 @@
-//! What the log holds, in memory: where each entry is stored on disk, and the newest entries themselves.
+//! The log's in-memory state: where each entry is stored on disk, and a cache of the newest entries.
 
 use std::collections::VecDeque;
 
@@ -22,18 +22,18 @@ pub struct State {
     pub committed: Option<LogId>,
     pub purged: Option<LogId>,
     pub last: Option<LogId>,
-    /// Index of `positions[0]`.
+    /// The log index of the entry at `positions[0]`.
     first: u64,
     /// The positions on disk of the entries that have been written.
     positions: VecDeque<Position>,
-    /// Index of `cached[0]`; every entry not yet written is cached.
+    /// The log index of the entry at `cached[0]`. Every entry that is not written yet is cached.
     cached_from: u64,
     cached: VecDeque<(Entry, u32)>,
     cached_bytes: usize,
 }
 
 impl State {
-    /// Queues an entry that takes `bytes`.
+    /// Adds a queued entry of size `bytes` to the end of the in-memory log.
     pub fn append(&mut self, entry: Entry, bytes: usize) {
         if self.cached.is_empty() {
             assert_eq!(self.cached_bytes, 0, "an empty cache counts no bytes");
@@ -44,7 +44,7 @@ impl State {
         self.cached_bytes += bytes;
     }
 
-    /// Notes that the next entry was written at `position`; evicts what the cache need not hold.
+    /// Records that the next entry was written at `position`, and evicts the entries that the cache no longer needs to hold.
     pub fn written(&mut self, index: u64, position: Position) {
         if self.positions.is_empty() {
             self.first = index;
@@ -52,7 +52,7 @@ impl State {
         self.positions.push_back(position);
     }
 
-    /// First index that has not been written.
+    /// Returns the index of the first entry that has not been written to disk.
     fn unwritten(&self) -> u64 {
         self.first + self.positions.len() as u64
     }
@@ -112,7 +112,7 @@ impl State {
         self.positions.get(at as usize).copied()
     }
 
-    /// The last entry before the newest `segments` segments.
+    /// Returns the index of the last entry that is not in the newest `segments` segments.
     pub fn last_before(&self, segments: u64) -> Option<u64> {
         let newest = self.positions.back()?.segment;
         let kept_from = (newest + 1).checked_sub(segments)?;
@@ -122,7 +122,8 @@ impl State {
         (self.first + count as u64).checked_sub(1)
     }
 
-    /// The last entry before the newest ones that take at most `bytes` without compression, or `None` if all of them fit.
+    /// Returns the index of the last entry that is not among the newest entries whose uncompressed size totals at most `bytes`. Returns
+    /// `None` if all entries fit.
     pub fn last_before_bytes(&self, bytes: u64) -> Option<u64> {
         let mut sum = 0;
         let at = self.positions.iter().rposition(|position| {

@@ -73,7 +73,7 @@ impl Alarms {
         self.on.keys().any(|(on, _)| *on == kind)
     }
 
-    /// Whether a command may be applied, as etcd decides it.
+    /// Fails if an active alarm forbids the command, by the same rules as in etcd.
     pub fn check(&self, command: &Command) -> Result<(), Error> {
         // Who disarms an alarm must be able to authenticate.
         let is_exempt = matches!(
@@ -93,7 +93,7 @@ impl Alarms {
     }
 }
 
-/// Bytes that a command may add to the state, by etcd's estimate; `None` for one that needs no space.
+/// Returns the bytes that a command may add to the state, by etcd's estimate, or `None` if the command needs no space.
 pub fn cost(command: &Command) -> Option<u64> {
     const KEY_OVERHEAD: usize = 256;
     const LEASE_OVERHEAD: usize = 64;

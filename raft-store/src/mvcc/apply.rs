@@ -23,7 +23,7 @@ use crate::*;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mvcc {
     pub horizon: RevisionBounds,
-    /// Lease → granted time to live, seconds.
+    /// The granted time to live of each lease in seconds, keyed by lease id.
     pub leases: BTreeMap<i64, i64>,
     pub alarms: Arc<Alarms>,
     pub auth: Arc<AuthRows>,
@@ -57,7 +57,7 @@ const REVISION: &[u8] = b"revision";
 const COMPACTED: &[u8] = b"compacted";
 
 impl Mvcc {
-    /// Reads the state an engine holds; an empty one is at revision 1, as etcd's.
+    /// Loads the in-memory state from an engine. An empty engine is at revision 1, as in etcd.
     pub fn load(view: &dyn Read) -> Result<Self, EngineError> {
         let number = |key| -> Result<Option<i64>, EngineError> {
             let raw = view.get(Family::Meta, key)?;
@@ -178,7 +178,7 @@ impl Mvcc {
         Ok(outcome)
     }
 
-    /// Puts the revision into the batch; called once per batch, after its last command.
+    /// Adds the current revision and compaction floor to `writes`. Call it once per batch, after the last command.
     pub fn save(&self, writes: &mut WriteSet) {
         writes.put(Family::Meta, REVISION, number(self.horizon.revision));
         writes.put(Family::Meta, COMPACTED, number(self.horizon.compacted));
@@ -230,7 +230,7 @@ impl Mvcc {
         }))
     }
 
-    /// Returns the alarm that is now active, or was deactivated.
+    /// Activates or deactivates an alarm. The response lists the alarm if it is now active, or was deactivated.
     fn set_alarm(
         &mut self,
         writes: &mut WriteSet,

@@ -1,7 +1,7 @@
-//! The replicated rows that a front keeps its users and roles in, outside the key space and its revisions.
+//! The replicated rows in which the etcd API layer keeps its users and roles, outside the key space and its revisions.
 //!
-//! The store does not read them. It guarantees that a request which was authorized by one version of them takes effect only
-//! while that version holds (ADR 0081).
+//! The store does not interpret them. It guarantees that a request which was authorized by one version of them takes effect only while that
+//! version is current (ADR 0081).
 
 use std::collections::BTreeMap;
 

@@ -15,13 +15,13 @@ use crate::disk::WriteError;
 /// The column families.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Family {
-    /// Key → newest state.
+    /// Maps each key to its newest state.
     Current,
     /// Maps a key and a revision, newest first, to a version of the key. It holds every deletion, and some of the other versions.
     Kv,
-    /// Revision and sub-revision → change.
+    /// Maps a revision and sub-revision to the change that was made there.
     Rev,
-    /// Leases and what is attached to them.
+    /// Holds the leases and the keys that are attached to them.
     Leases,
     /// The store's own bookkeeping.
     Meta,
@@ -47,7 +47,7 @@ impl Family {
     }
 }
 
-/// The engine failed or holds something that this program did not write.
+/// An error of the storage engine: it has failed, or holds data that this program did not write.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EngineError {
     #[error("{0}")]
@@ -97,7 +97,7 @@ impl EngineError {
     }
 }
 
-/// What a scan does after a row.
+/// A visitor's instruction to a scan, which says how to proceed after a row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     Next,

@@ -1,4 +1,5 @@
-//! The logical hash: equal on all members for the same revision and floor, however far each has cleaned up.
+//! The logical hash of the keys and their history. It is equal on all members for the same revision and compaction floor, however far each
+//! has cleaned up.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/mvcc/hash.go`.
 
@@ -10,7 +11,8 @@ use super::record::Version;
 use super::{Failure, RevisionBounds};
 use crate::HashKvResponse;
 
-/// Hashes every version that a reader at the floor or above, up to `revision`, could see; 0 = newest.
+/// Hashes every version of every key that is visible at some revision from the compaction floor up to `revision`. A `revision` of 0 means
+/// the newest.
 pub fn hash_kv(
     view: &dyn Read,
     horizon: RevisionBounds,

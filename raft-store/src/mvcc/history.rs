@@ -16,10 +16,10 @@ pub const VERSIONS_PER_MARK: i64 = if cfg!(test) { 3 } else { 16 };
 /// The maximum number of marked keys that are read ahead of the scan of `current`.
 const MARKS_AHEAD: usize = if cfg!(test) { 2 } else { 1_000 };
 
-/// Rows of one key that a scan steps over before it seeks.
+/// The number of rows of one key that a scan skips one by one before it uses a seek.
 const STEPS_BEFORE_SEEK: u32 = 8;
 
-/// Whether this version of a key is marked when it is put.
+/// Returns whether this version of a key gets a row in the column family `kv` when it is put.
 pub fn is_marked(version: i64) -> bool {
     version % VERSIONS_PER_MARK == 0
 }
@@ -136,7 +136,7 @@ fn held(view: &dyn Read, at: Revision) -> Result<Change, EngineError> {
         .ok_or_else(|| EngineError::Io(format!("revision {at} is missing from history")))
 }
 
-/// A `kv` row.
+/// A row of the column family `kv`, which marks a version or the deletion of a key at a revision.
 #[derive(Clone, Copy, Debug)]
 struct Mark {
     at: Revision,

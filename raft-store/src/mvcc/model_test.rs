@@ -14,7 +14,7 @@ use crate::*;
 
 type State = BTreeMap<Bytes, KeyValue>;
 
-/// What the store should hold: the state at every revision, from 1 on.
+/// The reference model of the store: its expected state at every revision, from 1 on.
 struct Model {
     states: Vec<State>,
     leases: BTreeMap<i64, i64>,
@@ -224,7 +224,7 @@ fn command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// One member: an engine, what is pending on top of it, and the core.
+/// A test member: a storage engine, the writes that are pending on top of it, and the MVCC core.
 struct Member {
     engine: MemoryEngine,
     mvcc: Mvcc,
@@ -414,7 +414,7 @@ proptest! {
     }
 
     #[test]
-    fn batches_round_trip(commands in proptest::collection::vec(command(), 0..5), sequence: u64) {
+    fn command_batches_round_trip_through_their_encoding(commands in proptest::collection::vec(command(), 0..5), sequence: u64) {
         let batch = Batch { origin: Origin { member: 1, boot: u64::MAX, sequence }, commands };
         let mut raw = Vec::new();
         batch.encode(&mut raw);

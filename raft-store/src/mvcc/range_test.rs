@@ -312,7 +312,7 @@ fn transaction_writes_take_effect_even_if_the_response_is_too_large_or_unwanted(
 }
 
 #[test]
-fn a_fence_that_does_not_hold_stops_the_write() {
+fn transaction_whose_leadership_fence_does_not_hold_writes_nothing() {
     let check = |fence: Fence, expected: Result<bool, Error>| {
         let success = vec![RequestOp::Put(put("x", "1"))];
         let request = TxnRequest {

@@ -68,7 +68,7 @@ impl ReadBudget {
         self.exceeded
     }
 
-    /// Bytes of the response so far.
+    /// Returns the size of the response so far, in bytes.
     pub fn kept(&self) -> usize {
         limits::MAX_TXN_RESPONSE_BYTES.saturating_sub(self.keeps)
     }

@@ -11,7 +11,7 @@ use crate::codec::{DecodeError, Reader, put_bytes, put_i64, put_u64, read_u64};
 
 const FORMAT: u8 = 1;
 
-/// A `current` row: the newest state of a living key.
+/// A row of the column family `current`: the newest state of an existing key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Current {
     pub create_revision: i64,
@@ -71,7 +71,7 @@ impl Current {
     }
 }
 
-/// A `kv` row: a version of a key that is marked.
+/// A row of the column family `kv`: a marked version of a key, at which reads of history can start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Version {
     pub sub: u32,

@@ -41,7 +41,7 @@ pub struct Reference<'a> {
 }
 
 impl<'a> Reference<'a> {
-    /// Returns `None` if the stored row is no reference.
+    /// Decodes a stored `current` row as a reference, or returns `None` if it is not one.
     pub fn decode(stored: &'a [u8]) -> Option<Self> {
         let (target, rest) = stored.strip_prefix(&[FORMAT])?.split_first_chunk()?;
         let (len, rest) = rest.split_first_chunk()?;

@@ -44,7 +44,7 @@ impl<'a, 'e> Write<'a, 'e> {
         }
     }
 
-    /// The store's revision as of now, within or after the write.
+    /// Returns the store's revision including the changes that this write has made so far.
     pub fn revision(&self) -> i64 {
         self.before.revision + i64::from(self.changes > 0)
     }

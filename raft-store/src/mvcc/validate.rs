@@ -70,7 +70,7 @@ fn check_ops(request: &TxnRequest, max_ops: usize) -> Result<(), Error> {
     Ok(())
 }
 
-/// What one branch of a transaction writes.
+/// The keys that one branch of a transaction puts, and the ranges that it deletes.
 #[derive(Default)]
 struct Writes {
     puts: BTreeSet<Bytes>,

@@ -161,7 +161,8 @@ impl Drop for Call {
     }
 }
 
-/// Dispatches responses. A member that has calls pending and stays silent for long is considered gone.
+/// Reads response frames and passes each to its waiting call. A member that has calls pending and stays silent for longer than `silence` is
+/// considered dead.
 async fn read_responses(
     read: ReadHalf<Box<dyn PeerStream>>,
     calls: &Calls,

@@ -1,11 +1,12 @@
-//! Frames: length, checksum, kind, number, body. A frame that was damaged on the way ends its connection.
+//! The frames of the peer protocol, each with a length, checksum, kind, call number and body. A frame that was damaged in transit closes
+//! its connection.
 
 use std::io;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// What a frame carries.
+/// The kind of message that a frame carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
@@ -67,7 +68,7 @@ pub struct Frame {
 }
 
 const HEADER: usize = 17;
-/// The most that is allocated for a body before any of it has arrived.
+/// The maximum number of bytes that are allocated for a frame's body before any of it has arrived.
 const FIRST_BYTES: usize = 64 * 1024;
 
 impl Frame {
@@ -88,7 +89,7 @@ impl Frame {
         (HEADER + self.body.len()) as u64
     }
 
-    /// The next frame, whose body may have up to `limit` bytes; none at the end of the stream.
+    /// Reads the next frame, whose body may have up to `limit` bytes. Returns `None` at the end of the stream.
     pub async fn read(
         stream: &mut (impl AsyncRead + Unpin),
         limit: usize,

@@ -1,4 +1,4 @@
-//! What the fuzzer feeds to the decoders of this module.
+//! Fuzzing entry points and sample inputs for the decoders of the peer protocol.
 
 use bytes::Bytes;
 use openraft::raft::AppendEntriesRequest;
@@ -27,7 +27,7 @@ pub fn decode_foreign_frame(data: &[u8]) -> bool {
     }
 }
 
-/// Two frames, one after the other.
+/// Returns a fuzzing sample: the bytes of two consecutive frames.
 pub fn sample_frame() -> Vec<u8> {
     let hello = serde_json::to_vec(&Hello::stranger()).expect("a greeting is JSON");
     let mut out = Vec::new();

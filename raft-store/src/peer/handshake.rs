@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-/// Version of frames and messages. A member speaks one version at a time; another is refused.
+/// The version of the peer protocol's frames and messages. A member speaks only one version, and rejects callers with another.
 pub const PROTOCOL: u32 = 1;
 
 /// The identity of the local member.
@@ -78,16 +78,16 @@ pub enum Rejection {
 }
 
 impl Rejection {
-    /// Whether the caller can never be a member again.
+    /// Returns whether the rejection is permanent, so that the caller can never be a member again.
     pub fn is_final(&self) -> bool {
         matches!(self, Rejection::Removed | Rejection::CallerWiped)
     }
 }
 
-/// The members as this one knows them.
+/// The cluster's current and removed members, as the local member knows them.
 #[derive(Clone, Debug, Default)]
 pub struct KnownMembers {
-    /// Incarnation of each member, 0 while unknown.
+    /// The incarnation of each member's data directory, keyed by member id; 0 while it is unknown.
     pub incarnations: BTreeMap<u64, u64>,
     /// The ids of removed members, which can never be members again.
     pub removed: BTreeSet<u64>,

@@ -197,7 +197,7 @@ impl Peers {
         }
     }
 
-    /// Receives the reason once this member is known to be excluded from the cluster.
+    /// Returns a receiver that gets the reason once this member is known to be excluded from the cluster.
     pub fn excluded(&self) -> watch::Receiver<Option<Rejection>> {
         self.excluded.subscribe()
     }
@@ -444,7 +444,7 @@ impl Link {
         *self.responded.lock()
     }
 
-    /// Calls and waits for the response.
+    /// Sends a call to the member, and waits for the response for at most `timeout`.
     pub async fn call(
         self: &Arc<Self>,
         kind: Kind,

@@ -10,7 +10,7 @@ pub trait PeerStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> PeerStream for T {}
 
-/// How members reach each other.
+/// The transport over which members connect to each other.
 #[async_trait]
 pub trait PeerNetwork: Send + Sync {
     /// Connects to a member's peer URL.
@@ -23,6 +23,6 @@ pub trait PeerNetwork: Send + Sync {
 /// A listener that accepts connections from other members.
 #[async_trait]
 pub trait PeerListener: Send {
-    /// The next connection. A failed handshake is not an error of the listener.
+    /// Accepts the next connection. A failed handshake is not an error of the listener.
     async fn accept(&mut self) -> io::Result<Box<dyn PeerStream>>;
 }

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_rival_candidate_is_supported_for_as_long_as_the_disk_needs() {
+    async fn no_rival_candidate_is_supported_while_the_vote_is_being_synced_to_disk() {
         let request = VoteRequest::<TypeConfig>::new(Vote::new(2, 1), None);
         let candidacy = |sync| Candidacy::new(Arc::new(Disk(sync)));
         let slow = candidacy(Duration::from_millis(200));
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_that_was_never_asked_for_passes_on_only_its_term() {
+    fn peer_vote_that_was_never_requested_is_passed_to_raft_only_as_its_term() {
         let taken = |vote| reported_vote(vote, 1, 3, 2);
         assert_eq!(taken(Vote::new(4, 1)), Vote::new(4, 2));
         assert_eq!(taken(Vote::new_committed(4, 1)), Vote::new(4, 2));

@@ -64,7 +64,8 @@ mod tests {
         }
     }
 
-    /// The follower is member 2; it has got entries 4 (its own), 5 and 6 (its own), and knows that 3 is committed.
+    /// Returns the test state for follower 2, which has been sent the entries 4, 5 and 6, and knows that 3 is committed. Entries 4 and 6
+    /// carry writes of its own clients.
     fn notices() -> Notices {
         let mut notices = Notices::default();
         let entries = [entry(4, 2), entry(5, 1), entry(6, 2)];

@@ -99,7 +99,8 @@ mod tests {
         }
     }
 
-    /// The leader of term 4 has entries 5 to 10 of term 2, and 11 to 20 of its own, all proposed by process 7.
+    /// Checks which follower logs are reported as reverted or diverged. The leader of term 4 has entries 5 to 10 of term 2, and 11 to 20 of
+    /// its own term, all proposed by process 7.
     #[test]
     fn only_a_log_that_raft_cannot_produce_is_reported_as_reverted_or_diverged() {
         let entry = |index| {

@@ -22,10 +22,11 @@ use crate::Error;
 type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
 type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
 
-/// Round trips from a granted pre-vote to the winner's first heartbeat: the pre-vote, the vote, and the leader's verification.
+/// The number of round trips from a granted pre-vote to the winner's first heartbeat: the pre-vote, the vote, and the leader's
+/// verification.
 const ROUND_TRIPS_TO_WIN: u32 = 3;
-/// For this long after its start, a member leaves the election to one that reports more committed entries. Of members that are
-/// restored from backups together, the newest then leads.
+/// How long after its start a member leaves the election to any member that reports more committed entries. If members are restored from
+/// backups together, the newest of them then leads.
 const DEFERS_TO_NEWER: Duration = Duration::from_secs(5);
 
 pub struct Election {
@@ -169,7 +170,7 @@ impl Election {
         own.may_vote() && own.may_lead(own.log.last()) && !awaits_move(&self.prober)
     }
 
-    /// Whether the leader, which may be this member, was in contact within half an election timeout.
+    /// Returns whether the leader's lease holds: the leader, which may be this member, was in contact within half an election timeout.
     fn lease_holds(&self) -> bool {
         let raft = &self.prober.raft;
         if raft.server_metrics().borrow_watched().state != ServerState::Leader {

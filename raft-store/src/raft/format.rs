@@ -11,17 +11,17 @@ use crate::data_dir::{COMPACT_FORMAT, DataDir};
 use crate::limits;
 use crate::threads::spawn_blocking;
 
-/// The pause after a failure to write the format, such as on a full disk.
+/// The retry delay after the new format version could not be written, such as on a full disk.
 const RETRY: Duration = Duration::from_secs(60);
 
 pub struct FormatUpgrade {
     pub data_dir: Arc<DataDir>,
-    /// How long all members must have been able to read the format.
+    /// How long all members must have been able to read the newest format before the directory is upgraded to it.
     pub delay: Duration,
 }
 
 impl FormatUpgrade {
-    /// Returns once the directory has the newest format.
+    /// Upgrades the data directory when that is due, and returns once it has the newest format.
     pub async fn run(self, prober: &Prober) {
         let mut since = None;
         while !self.data_dir.is_compact() {

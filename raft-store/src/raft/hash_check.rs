@@ -126,7 +126,7 @@ impl HashCheck {
         }
     }
 
-    /// Whether a majority confirms this member's data.
+    /// Compares this member's hash with those of the voters, and returns whether a majority confirms its data.
     async fn check(&self) -> bool {
         let (own, view) = (&self.prober.integrity, self.view.load_full());
         let revision = view.horizon.revision;
@@ -212,7 +212,7 @@ async fn digest(view: Arc<Applied>, revision: i64) -> Result<Digest, Error> {
     })
 }
 
-/// Also reads every row once, so that the database verifies its checksums.
+/// Computes the digest of the state at `revision`. It also reads every row once, so that the database verifies its checksums.
 async fn scrub_and_digest(view: Arc<Applied>, revision: i64) -> Result<Digest, Error> {
     let digest = digest(view.clone(), revision).await?;
     let scrubbed = spawn_blocking(move || {
@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_majority_that_agrees_outvotes_a_member() {
+    fn only_a_majority_with_the_same_hash_outvotes_the_hash_of_a_member() {
         let [own, other, third, later] = [(5, 1), (5, 2), (5, 3), (6, 4)]
             .map(|(compacted, hash)| Digest::Hash { compacted, hash });
         let fewer = Digest::FewerRevisions;

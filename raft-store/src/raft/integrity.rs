@@ -92,13 +92,13 @@ impl Integrity {
         }
     }
 
-    /// The damage that a read or a write of the log or the state has met.
+    /// Returns the damage that a read or a write of the log or the state has encountered, if any.
     pub fn damage_met(&self, view: &ArcSwap<Applied>) -> Option<Damage> {
         let of_state = view.load().snapshot.engine().damage().cloned();
         of_state.or_else(|| self.log.damage().cloned())
     }
 
-    /// Whether the member knows that its data is wrong, or that another process is the member.
+    /// Returns whether the member must stop, because it knows that its data is wrong or that another process is the real member.
     pub fn is_ending(&self) -> bool {
         self.is_ending.load(Ordering::Relaxed)
     }
@@ -132,7 +132,7 @@ impl Integrity {
         }
     }
 
-    /// Sets [`Self::hash_mismatch`], also for the next start.
+    /// Sets [`Self::hash_mismatch`], and records it on disk for the next start.
     pub async fn set_disputed(&self, is_disputed: bool) {
         let was_disputed = self.hash_mismatch.swap(is_disputed, Ordering::Relaxed);
         // A dispute is written after each comparison, in case the disk was full before.

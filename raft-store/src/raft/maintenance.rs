@@ -63,7 +63,7 @@ pub async fn checkpoint(raft: &Raft, due: &Notify, kept: &(dyn Fn() -> Option<u6
     }
 }
 
-/// What this member publishes about itself.
+/// Returns the membership change that publishes this member's name, URLs and incarnation.
 pub fn attributes(peers: &Peers, config: &Config) -> Change {
     Change::Publish {
         id: peers.me.member,

@@ -74,7 +74,7 @@ impl fmt::Display for Change {
     }
 }
 
-/// What the leader knows of the members besides their list.
+/// The leader's knowledge of the members' replication progress and activity, on which membership decisions depend.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
     pub leader: u64,
@@ -190,7 +190,7 @@ pub fn next_promotion(membership: &Membership, facts: &Facts) -> Option<u64> {
 }
 
 impl Facts {
-    /// Entries that a follower has yet to get.
+    /// Returns the number of log entries that the follower `id` has not received yet.
     fn lag(&self, id: u64) -> u64 {
         match self.matched.get(&id) {
             Some(matched) => self.last_index.saturating_sub(*matched),
@@ -345,7 +345,7 @@ fn set(id: u64, old: &MemberInfo, new: MemberInfo) -> Option<Step> {
 mod tests {
     use super::*;
 
-    /// Voters 1..=voters and learners after them, all started.
+    /// Builds a test membership with the voters `1..=voters`, followed by `learners` learners. All of them have started.
     fn membership(voters: u64, learners: u64) -> Membership {
         let info = |id: u64| MemberInfo {
             name: format!("m{id}"),

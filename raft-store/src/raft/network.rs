@@ -33,7 +33,7 @@ use crate::peer::{
 type C = TypeConfig;
 type Rpc<T> = Result<T, RPCError<C>>;
 
-/// Makes the client for each peer.
+/// The factory of openraft's network clients, one for each peer.
 #[derive(Clone)]
 pub struct Network {
     pub peers: Arc<Peers>,
@@ -80,7 +80,7 @@ struct CallerAndTarget {
 }
 
 impl CallerAndTarget {
-    /// The target's vote in its response to a request that the caller made in `term`.
+    /// Converts the vote in the target's response, to a request that the caller made in `term`, into the vote to pass to Raft.
     fn vote(self, vote: Vote, term: u64) -> Vote {
         reported_vote(vote, self.from, term, self.to)
     }

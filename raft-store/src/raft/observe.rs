@@ -201,8 +201,8 @@ pub async fn watch_leadership(
     }
 }
 
-/// The outcome of a call to the leader of `term`, unless a later term begins first: the connection to a machine that has vanished
-/// stays open for longer than an election takes.
+/// Awaits a call to the leader of `term`, or returns `None` if a later term begins first. That is needed because the connection to a
+/// machine that has vanished stays open for longer than an election takes.
 pub async fn within_term<T>(
     leadership: &watch::Receiver<Leadership>,
     term: u64,

@@ -164,7 +164,7 @@ impl Prober {
         Ok(report)
     }
 
-    /// This member's response to a probe.
+    /// Builds this member's response to a probe from the member `caller`.
     pub fn report(&self, caller: u64) -> Report {
         let (own, metrics) = (&self.integrity, self.raft.metrics());
         let metrics = metrics.borrow_watched();
@@ -256,7 +256,7 @@ impl Prober {
             .unwrap_or(0)
     }
 
-    /// This member's peer URLs in the newest membership that it holds or has heard of.
+    /// Returns this member's peer URLs according to the newest membership that it holds or that another member has reported.
     pub fn registered_urls(&self) -> Option<Vec<String>> {
         let own = self
             .raft

@@ -1,7 +1,7 @@
-//! What members ask each other about their health and their data.
+//! The queries that members send each other about their health and their data.
 //!
-//! A query is the body of a `Members` call. Version 0.3 ignores that body and lists its members, which shows its version; an
-//! unknown kind of call would end the connection.
+//! A query is the body of a `Members` call. Version 0.3 ignores that body and lists its members, which shows its version; an unknown kind
+//! of call would end the connection.
 //!
 //! A field that a later version adds must be optional: a response that does not parse counts as that of 0.3, and is not verified.
 
@@ -68,7 +68,7 @@ pub struct Report {
     pub damaged: bool,
     #[serde(default)]
     pub missing_bytes: u64,
-    /// The newest format of data directories that the responding program reads. Version 0.4 names none.
+    /// The newest data directory format that the responding program can read. Version 0.4 does not report it.
     #[serde(default)]
     pub format: u32,
     pub repairs: Vec<Repair>,

@@ -102,7 +102,7 @@ impl Reconfigure {
         members_reported(raft).await
     }
 
-    /// The members and what the leader knows of them.
+    /// Returns the current membership, and the leader's facts about the members' progress.
     pub fn look(&self, raft: &Raft) -> Result<(Membership, Facts), Error> {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();

@@ -45,7 +45,7 @@ type Raft = openraft::Raft<TypeConfig, StateMachine>;
 type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
 type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
 
-/// A lease that a member asks the leader about.
+/// A member's request to the leader about a lease.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct AboutLease {
     pub id: i64,

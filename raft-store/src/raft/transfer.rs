@@ -22,7 +22,7 @@ use crate::{Error, limits};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// The timeouts for a member to accept one chunk of a snapshot, and to install the whole snapshot.
+/// The timeout for a member to accept one chunk of a snapshot.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -177,7 +177,7 @@ impl Incoming {
     }
 }
 
-/// The size of the snapshot that a call of `SnapshotBegin` announces. A leader of version 0.4 announces none.
+/// Returns the snapshot size that a `SnapshotBegin` call announces. A leader of version 0.4 announces none.
 pub fn announced_bytes(body: &[u8]) -> u64 {
     take_u64(body, 8).unwrap_or(0)
 }

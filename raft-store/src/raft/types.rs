@@ -33,7 +33,7 @@ pub fn log_id(term: u64, index: u64) -> LogId {
     LogId { leader_id, index }
 }
 
-/// What the cluster's configuration says of a member.
+/// A member's attributes in the cluster's Raft membership configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberInfo {
     /// The member's name, which is empty until the member has started for the first time.

@@ -1,4 +1,5 @@
-//! A witness leads only to pass on entries that no other survivor has: then it transfers leadership (ADR 0087).
+//! Makes a witness hand over leadership. A witness leads only to replicate entries that no other surviving member has, and then transfers
+//! leadership (ADR 0087).
 
 use std::time::Duration;
 

@@ -63,7 +63,7 @@ pub fn inspect(data_dir: &DataDir) -> Result<(Inspection, Offline), OpenError> {
     Ok((inspection, log))
 }
 
-/// The last entry and the members of the flushed state. None if there is no database.
+/// Reads the id of the last applied entry and the membership from the flushed state. Returns `None` if there is no database.
 fn read_state(data_dir: &DataDir) -> Result<Option<(Option<LogId>, Membership)>, EngineError> {
     let Some(engine) = Engine::open_read_only(&data_dir.state())? else {
         return Ok(None);

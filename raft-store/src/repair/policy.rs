@@ -7,7 +7,7 @@ use crate::damage::Damage;
 use crate::planted::{Bug, planted};
 use crate::raft::Finding;
 
-/// What a member knows about its own data.
+/// A member's verdict on the integrity of its own data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Whole,
@@ -53,11 +53,11 @@ impl Prospect {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Take part in Raft with the data as it is.
+    /// The member takes part in Raft with its data as it is.
     Run,
-    /// Stop voting, and wait for the leader to order a repair.
+    /// The member stops voting, and waits for the leader to order a repair.
     AwaitRepair,
-    /// Fail, and leave the data as it is.
+    /// The member fails, and leaves its data as it is.
     Refuse,
 }
 
@@ -84,15 +84,15 @@ pub struct Follower {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
     Replicate,
-    /// Replicate, after the member has learned what it lacks.
+    /// The leader tells the member which entries it has lost, and then replicates to it.
     CatchUp(Finding),
-    /// Once a majority confirms the leader, make the member stop for a repair.
+    /// The leader makes the member stop for a repair, once a majority has confirmed the leader.
     Stop(Finding),
-    /// Once a majority confirms the leader, let the repair begin.
+    /// The leader lets the member's repair begin, once a majority has confirmed the leader.
     Repair {
         diverged: bool,
     },
-    /// Send nothing. A copy of disputed data would count as a second opinion.
+    /// The leader sends the member nothing, because a copy of disputed data would count as an independent confirmation of that data.
     Withhold,
 }
 
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repair_needs_a_majority_without_the_member() {
+    fn repair_needs_a_healthy_majority_among_the_other_voters() {
         for (voters, needed) in [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3)] {
             assert_eq!(Prospect::among(needed, voters), Prospect::Now);
             assert_eq!(Prospect::among(needed - 1, voters), Prospect::Later);

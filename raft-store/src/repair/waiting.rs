@@ -1,5 +1,5 @@
-//! A member with wrong data, before its repair. It runs no Raft, so it cannot vote, and it leaves its data as it is. It
-//! listens until a leader with a healthy majority finds it.
+//! The waiting state of a member with wrong data, before its repair. The member runs no Raft, so it cannot vote, and it leaves its data as
+//! it is. It listens until a leader with a healthy majority finds it.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

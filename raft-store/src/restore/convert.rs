@@ -13,7 +13,7 @@ use crate::mvcc::auth::AuthRows;
 use crate::repair::inspect;
 use crate::{OpenError, limits};
 
-/// Gives a stopped member's directory the newest format, which it would otherwise get by itself after
+/// Upgrades a stopped member's data directory to the newest format, which would otherwise happen by itself after
 /// [`Options::format_delay`](crate::Options::format_delay). Returns whether anything changed.
 pub fn upgrade_data(path: &Path) -> Result<bool, RestoreError> {
     let data_dir = lock(path)?;

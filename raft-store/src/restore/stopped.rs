@@ -23,7 +23,7 @@ use crate::repair::policy::{Action, Prospect, Verdict, decide};
 use crate::repair::{inspect, moved_aside};
 use crate::{KeyRange, KeyValue, Member, OpenError, PutRequest, RangeRequest, limits};
 
-/// The row that holds the [`Predecessor`].
+/// The key of the row that holds the [`Predecessor`].
 const PREDECESSOR: &[u8] = b"predecessor";
 
 /// The cluster whose data a restore or a forced new cluster began with.
@@ -45,7 +45,7 @@ impl Predecessor {
 pub struct NewCluster {
     /// The new cluster's id, which must not be 0 or the id of any other cluster.
     pub cluster_id: u64,
-    /// The name and the peer URLs of the new cluster's only member.
+    /// The name of the new cluster's only member.
     pub name: String,
     pub peer_urls: Vec<String>,
     /// The new cluster's minimum revision. All earlier history is compacted, so that every watcher starts over.
@@ -62,7 +62,7 @@ pub struct StoppedMember {
     membership: Membership,
     last: LogId,
     term: u64,
-    /// Why a start would not accept the data.
+    /// The reason why a start would reject this data, if it would.
     defect: Option<String>,
     // After the engine, which is in it.
     data_dir: DataDir,
@@ -150,7 +150,7 @@ impl StoppedMember {
         Ok(Some(Self::open(path)?).filter(|member| is_restored(&member.membership)))
     }
 
-    /// Why the data fails [`Self::verify`].
+    /// Returns the reason why the data fails [`Self::verify`], if it does.
     pub fn defect(&self) -> Option<&str> {
         self.defect.as_deref()
     }

@@ -20,9 +20,9 @@ const BBOLT_MAGIC: u32 = 0xED0C_DAED;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Summary {
     pub header: Header,
-    /// Versions of keys in the history.
+    /// The number of key versions in the snapshot's history.
     pub versions: u64,
-    /// Bytes of the file.
+    /// The size of the snapshot file, in bytes.
     pub size: u64,
     /// A hash over all rows. It is equal for equal states, regardless of when and by which member the snapshot was made.
     pub hash: u32,
@@ -157,7 +157,8 @@ impl Blocks {
         }
     }
 
-    /// Whether the first page, of which eight bytes were read, is bbolt's meta page: its magic number is at offset 16.
+    /// Returns whether the file is a bbolt database, whose first page has bbolt's magic number at offset 16. Eight bytes of the file must
+    /// have been read.
     fn is_bbolt(&mut self) -> bool {
         let mut rest = [0; 12];
         self.fill(&mut rest).is_ok() && rest[8..] == BBOLT_MAGIC.to_le_bytes()

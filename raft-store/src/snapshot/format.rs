@@ -28,7 +28,7 @@ pub struct Header {
     pub cluster_id: u64,
     /// The id of the member that created the snapshot.
     pub member_id: u64,
-    /// Term and index of the last entry that the state holds.
+    /// The term of the last log entry that the snapshot's state includes.
     pub term: u64,
     pub index: u64,
     pub membership: StoredMembership,
@@ -48,7 +48,7 @@ pub struct Totals {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Block {
     Header(Box<Header>),
-    /// Rows of one family, ascending.
+    /// Rows of one column family, in ascending key order.
     Rows(Family, Vec<(Bytes, Bytes)>),
     Padding,
     End(Totals),
@@ -109,7 +109,7 @@ impl Rows {
         self.payload.len()
     }
 
-    /// Appends the block and empties the rows.
+    /// Appends the gathered rows to `out` as one block, and clears them.
     pub fn put(&mut self, out: &mut Vec<u8>) {
         put_block(out, ROWS, &self.payload);
         self.payload.truncate(1);
@@ -204,7 +204,7 @@ mod tests {
         }
 
         #[test]
-        fn rows_round_trip(rows: Vec<(Vec<u8>, Vec<u8>)>, flipped: usize) {
+        fn snapshot_rows_round_trip_through_block_encoding(rows: Vec<(Vec<u8>, Vec<u8>)>, flipped: usize) {
             let mut block = Rows::new(Family::Rev);
             rows.iter().for_each(|(key, value)| block.push(key, value));
             let mut out = Vec::new();

@@ -5,7 +5,7 @@ use sha2::{Digest, Sha256};
 use super::format::{self, BLOCK_HEADER, FORMAT, Header, MAGIC, Rows, Totals};
 use crate::mvcc::engine::Family;
 
-/// A snapshot of two rows.
+/// Returns a fuzzing sample: a valid snapshot file with two rows.
 pub fn sample_file() -> Vec<u8> {
     let header = Header {
         format: FORMAT,

@@ -19,7 +19,7 @@ use crate::mvcc::engine::{EngineError, Family, Step};
 use crate::raft::{Applied, StoredMembership, load_applied};
 use crate::{Error, limits, threads};
 
-/// A consistent state of this member. Holding one keeps its rows on disk.
+/// A consistent view of this member's state, from which a snapshot is streamed. Its rows stay on disk as long as it is held.
 pub struct Source {
     /// A random id that identifies exactly these bytes to their receiver.
     pub id: u64,
@@ -122,7 +122,7 @@ impl Source {
         Ok(())
     }
 
-    /// The bytes from `offset` on. Reading happens on a thread of its own, a few blocks ahead of the receiver.
+    /// Streams the snapshot's bytes from `offset` on. They are read on a separate thread, a few blocks ahead of the receiver.
     pub fn stream(self: &Arc<Self>, offset: u64) -> mpsc::Receiver<Block> {
         let ahead = if threads::simulated() {
             usize::MAX >> 4
@@ -173,7 +173,7 @@ fn send(to: &mpsc::Sender<Block>, block: Block) -> Result<(), ()> {
 
 /// A snapshot of a member's state as a stream of bytes. The last 32 are the SHA-256 of all before them.
 pub struct SnapshotStream {
-    /// Bytes of the whole stream.
+    /// The total length of the stream, in bytes.
     pub size: u64,
     /// Revision of the state.
     pub revision: i64,

@@ -1,4 +1,4 @@
-//! What the store's public API offers a front that has users and roles: their rows, their tokens, and fencing by their version.
+//! The store's public API for users and roles, which the etcd API layer uses: their rows, their tokens, and fencing by their version.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::{Error, Store, limits};
 
-/// How much history is kept.
+/// The auto-compaction policy, which decides how much history is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
     /// Keeps the history that is younger than this duration.

@@ -97,7 +97,7 @@ fn sorted_urls(members: &InitialCluster, name: &str) -> Vec<String> {
     urls
 }
 
-/// Id of the cluster, and of each initial member by its name.
+/// Computes the id of a new cluster, and the id of each initial member keyed by its name.
 fn founded(members: &InitialCluster, token: &str) -> (u64, BTreeMap<String, u64>) {
     let mut ids = BTreeMap::new();
     for (name, _) in members {
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_that_contradict_each_other_are_refused() {
+    fn contradictory_bootstrap_flags_are_rejected() {
         let listed = members(&[("a", "http://10.0.0.1:2380")]);
         let check = |name: &str, url: &str, expect: &str| {
             let mut config = Config::new("/none");

@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn member_is_reported_as_differing_only_on_comparable_evidence() {
+    fn member_is_reported_as_corrupt_only_if_its_hash_response_is_comparable_and_differs() {
         let hash = |revision, compact_revision, hash_revision, hash| HashKvResponse {
             revision,
             hash,

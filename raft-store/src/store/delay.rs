@@ -53,7 +53,7 @@ mod tests {
     const DELAY: Duration = Duration::from_millis(500);
 
     #[test]
-    fn commands_wait_until_one_is_due_or_there_are_enough() {
+    fn delayed_commands_wait_until_one_is_due_or_enough_are_queued() {
         let start = Instant::now();
         let at = |millis: u64| start + Duration::from_millis(millis);
         let enough = [Some(500); limits::DELAYED_COMMANDS];
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn delays_pause_while_they_save_no_sync() {
+    fn delaying_of_commands_is_suspended_while_it_saves_no_syncs() {
         let (mut delays, now) = (Delays::default(), Instant::now());
         assert_eq!(delays.deadline(now, Duration::ZERO), None);
         for _ in 0..limits::DELAYS_WITHOUT_GAIN {

@@ -39,7 +39,7 @@ pub struct DiskMonitor {
 /// The state that the monitor keeps while the disk is low.
 #[derive(Default)]
 struct LowDisk {
-    /// When each other voter last responded; until it has, when it was first asked.
+    /// The time of each other voter's last response or, until it has responded, of the first request to it.
     responded: BTreeMap<u64, Instant>,
     /// The members to which a leadership transfer has failed.
     tried: BTreeSet<u64>,

@@ -40,7 +40,7 @@ impl Store {
         damage.as_ref().map(ToString::to_string)
     }
 
-    /// Whether a read or a write of the log or the state has met damage, also if the member has not acted on it yet.
+    /// Returns whether a read or a write of the log or the state has encountered damage, even if the member has not acted on it yet.
     pub fn has_met_damage(&self) -> bool {
         let integrity = &self.inner.node.prober.integrity;
         integrity.damage_met(&self.inner.view).is_some()

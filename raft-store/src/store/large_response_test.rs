@@ -1,4 +1,4 @@
-//! A transaction of 2 KB whose ranges return gigabytes: it is refused, and a log that holds one is replayed in little memory.
+//! Tests with a transaction of 2 KB whose ranges return gigabytes: it is rejected, and a log that holds one is replayed in little memory.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -89,7 +89,7 @@ fn peak_bytes() -> usize {
 }
 
 #[tokio::test]
-async fn a_log_with_a_transaction_that_reads_much_is_replayed() {
+async fn log_with_a_transaction_that_has_a_huge_response_is_replayed_in_little_memory() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(folder.path()).await;
     for number in 0..KEYS {

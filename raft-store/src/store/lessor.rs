@@ -117,7 +117,7 @@ fn later(now: Instant, ttl: Duration) -> Instant {
     now + ttl.min(CENTURY)
 }
 
-/// Remaining and granted time of a lease, seconds.
+/// The remaining and the granted time to live of a lease, in seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Remaining {
     pub ttl: i64,

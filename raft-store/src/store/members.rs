@@ -171,7 +171,7 @@ impl Store {
         }
     }
 
-    /// Returns once this member lists every change of members that was acknowledged before the call.
+    /// Waits until this member's membership list includes every change that was acknowledged before the call.
     async fn learn_members(&self) -> Result<(), Error> {
         self.inner.read_index.wait().await?;
         members_reported(&self.inner.node.raft).await

@@ -64,7 +64,7 @@ struct Queued {
 struct Caller {
     response: oneshot::Sender<Reply>,
     since: Instant,
-    /// If set, the command may wait for others until then.
+    /// The time until which the command may wait for others to share its log entry, if it may wait at all.
     delayed_until: Option<Instant>,
     /// If set, the command is valid only under the leader of this term.
     only_term: Option<u64>,
@@ -234,7 +234,7 @@ impl Proposals {
         (origin.member, origin.boot) == (self.member, self.boot)
     }
 
-    /// Whether a caller of this member still waits for a response out of this batch.
+    /// Returns whether a caller on this member is still waiting for a response from the batch with this origin.
     pub fn awaits(&self, origin: Origin) -> bool {
         let waits = |batch: &InFlight| {
             let mut callers = batch.callers.iter();
@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn delayed_command_is_due_with_the_next_one_and_keeps_its_place() {
+    async fn delayed_command_is_proposed_with_the_next_command_and_keeps_its_order() {
         let proposals = proposals();
         let first = Command::LeaseRevoke { id: 7 };
         let mut delayed = Box::pin(proposals.propose_within(first.clone(), limits::LONGEST_DELAY));

@@ -9,7 +9,7 @@ use crate::limits;
 pub struct Quota {
     /// The quota in bytes, or 0 for no quota.
     quota_bytes: u64,
-    /// The size of the state when it was last measured, and the number of bytes that may have been added since.
+    /// The size of the state when it was last measured, in bytes.
     measured: AtomicU64,
     added: AtomicU64,
 }

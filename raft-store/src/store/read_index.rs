@@ -81,7 +81,7 @@ impl ReadIndex {
         self.ask(Waiter::Index).await
     }
 
-    /// Reads that wait for the next round.
+    /// Returns the number of reads that wait for the next read-index round.
     pub fn queued(&self) -> usize {
         self.waiters.max_capacity() - self.waiters.capacity()
     }

@@ -7,7 +7,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{Error, limits};
 
-/// Bytes that one permit stands for.
+/// The number of response bytes that one semaphore permit represents.
 const UNIT: usize = 1024;
 
 /// The memory budget that all responses in progress share.

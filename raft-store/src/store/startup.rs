@@ -1,4 +1,4 @@
-//! What a start may have to do before the member serves: wait for disk space, or repair its data (ADR 0095).
+//! The steps that a start may need before the member serves: waiting for disk space, and repairing its data (ADR 0095).
 
 use std::io;
 use std::ops::ControlFlow;

@@ -19,8 +19,8 @@ pub struct EventPage {
     pub upto: i64,
 }
 
-/// The maximum number of changes, matching or not, that one page of history scans, and their maximum size in bytes. This bounds the time
-/// that a page takes on a thread that has other work.
+/// The maximum number of changes, matching or not, that one page of history scans. Together with the limit on their size in bytes, it
+/// bounds the time that a page takes on a thread that has other work.
 const MAX_CHANGES: usize = 256;
 const MAX_BYTES: usize = limits::WATCH_BATCH_BYTES;
 

@@ -55,7 +55,7 @@ impl Hub {
         }
     }
 
-    /// Takes the events of newly applied revisions; called by apply, after the view shows them.
+    /// Publishes the events of newly applied revisions for dispatch. Apply calls it after the view shows those revisions.
     pub fn publish(&self, horizon: RevisionBounds, events: Vec<Arc<Event>>) {
         let applied = *self.applied.borrow();
         assert!(
@@ -206,7 +206,7 @@ impl Hub {
         }
     }
 
-    /// Sets the metrics of how far watchers are behind.
+    /// Updates the metrics of how far watchers lag.
     pub fn measure(&self) {
         let revision = *self.applied.borrow();
         let (mut slow, mut lag, mut events) = (0, 0, 0);
@@ -236,7 +236,7 @@ impl Hub {
         (queue, watchers.dispatched)
     }
 
-    /// Lets an overflowed queue receive again; returns the revision after which it receives everything.
+    /// Makes an overflowed queue receive events again. Returns the revision after which it receives all events.
     pub fn resume(&self, queue: &Queue) -> i64 {
         let watchers = self.watchers.lock();
         queue.reset();
@@ -266,7 +266,7 @@ impl Hub {
         self.dispatched.subscribe()
     }
 
-    /// Recent revisions from `from` on, if memory holds them all: at most `max`, none after `upto`.
+    /// Returns the recent revisions from `from` on, at most `max` and none after `upto`, or `None` if they are not all in memory.
     pub fn recent(&self, from: i64, upto: i64, max: usize) -> Option<Vec<Revision>> {
         let ring = self.ring.lock();
         let found = ring.since(from)?;

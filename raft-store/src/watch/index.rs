@@ -15,7 +15,7 @@ use crate::{KeyRange, RangeEnd};
 /// The watchers of one range.
 pub type Group = Vec<Arc<Queue>>;
 
-/// All watchers, by what they watch.
+/// The index of all watchers by the key or range that they watch.
 #[derive(Default)]
 pub struct Index {
     keys: HashMap<Bytes, Group>,

@@ -76,7 +76,7 @@ pub struct Backlog {
     pub events: usize,
 }
 
-/// What a watcher found in its queue.
+/// The result of a watcher's attempt to dequeue revisions.
 pub enum Dequeued {
     Nothing,
     Revisions(Vec<Revision>),
@@ -201,7 +201,7 @@ impl Queue {
         self.arrived.notify_one();
     }
 
-    /// Starts over after an overflow.
+    /// Resets the queue after an overflow, so that it receives revisions again.
     pub fn reset(&self) {
         let mut state = self.state.lock();
         state.clear();

@@ -66,7 +66,7 @@ pub const DRAWN: [(&str, usize); 2] = [("pairs", 2), ("triples", 3)];
 
 const RETURNS_AFTER_PURGE: &str = "only-copy-returns-after-purge";
 
-/// Combinations that have lost writes or stopped a cluster.
+/// Named combinations of faults that are known to have lost writes or stopped a cluster.
 const FIXED: [(&str, [Fault; 3]); 7] = [
     ("emptied-beside-behind", [Emptied, Behind, Off]),
     ("two-reverted", [Reverted, Reverted, Spared]),

@@ -64,7 +64,7 @@ impl World {
         self.require("it has stopped", |world| !world.hosts[at].is_up());
     }
 
-    /// Gives a member a value in a blob file, which is in no cache.
+    /// Writes a value that a member stores in a blob file, and that is in no cache.
     pub fn flush_blob(&mut self, at: usize) {
         const BLOB_BYTES: usize = 32 * 1024;
         self.require("the blob is written", |world| {
@@ -235,7 +235,7 @@ pub fn alter(world: &mut World) {
     world.require_repair(observer, at, "another hash");
 }
 
-/// The logs of all running members are deleted, and later all crash. Nothing is lost.
+/// Deletes the logs of all running members, crashes all members later, and checks that nothing is lost.
 pub fn unlink(world: &mut World) {
     let voters = world.calm();
     for at in &voters {
@@ -306,7 +306,8 @@ pub fn no_space(world: &mut World) {
     world.require_progress(at);
 }
 
-/// Writes fail with ENOSPC at the leader, then everywhere. Some members crash meanwhile. Nothing is lost, and nobody is repaired.
+/// Makes writes fail with ENOSPC on the leader and then on all members, and crashes some members meanwhile. Checks that nothing is lost and
+/// no member is repaired.
 pub fn failed_writes(world: &mut World) {
     let mut voters = world.calm();
     voters.sort_by_key(|at| Some(*at) != world.leader());
@@ -388,7 +389,8 @@ pub fn repair_called_off(world: &mut World) {
     world.require_repair(observer, at, "Input/output error");
 }
 
-/// Two members dispute their hashes. The third gets no copy of either, until an operator has removed one of the two.
+/// Makes two members disagree about their hashes, and checks that the third gets no copy of either's data until an operator has removed one
+/// of the two.
 pub fn dispute(world: &mut World) {
     let (wrong, right) = world.victim_and_observer();
     let third = 3 - wrong - right;

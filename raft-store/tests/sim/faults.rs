@@ -8,9 +8,9 @@ use super::network::{MILLI, Quality};
 use super::scenarios::LASTING;
 use super::world::{World, name, url};
 
-/// Most members of a simulated cluster.
+/// The maximum number of members of a simulated cluster.
 const MOST_MEMBERS: usize = 5;
-/// One in this many faults is a lasting fault.
+/// The rarity of lasting faults: one in this many random faults lasts until the cluster has coped with it.
 const LASTING_RATIO: u32 = 5;
 
 impl World {

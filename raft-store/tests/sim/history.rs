@@ -27,7 +27,7 @@ pub fn held(kv: &KeyValue) -> (String, Latest) {
     (String::from_utf8_lossy(&kv.key).into_owned(), held)
 }
 
-/// One event: the key, and what it holds from then on.
+/// One watch event: the key, and its value from then on, or `None` if it was deleted.
 pub type Change = (String, Option<Latest>);
 
 fn change(event: &Event) -> Change {
@@ -45,7 +45,7 @@ pub enum Seen {
         revision: i64,
         puts: Vec<(String, String)>,
         deletes: Vec<String>,
-        /// The key's modification revision that a compare asked for.
+        /// The key and the modification revision that the write's comparison required, if it had one.
         expected: Option<(String, i64)>,
     },
     Read {

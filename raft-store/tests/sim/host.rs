@@ -35,7 +35,7 @@ pub struct Host {
     pub config: Config,
     pub slot: Slot,
     pub runtime: Option<Runtime>,
-    /// The host's clock, and the time that it must reach in the current step, in nanoseconds.
+    /// The host's clock, in nanoseconds.
     now: u64,
     target: u64,
     /// The number of nanoseconds by which the host's clock advances in one millisecond of world time.
@@ -242,7 +242,7 @@ async fn live(config: Config, awaits_leader: bool, slot: Slot, history: Shared) 
     });
 }
 
-/// A data directory as a snapshot of its virtual disk holds it.
+/// A backup of a data directory, like a snapshot of the host's virtual disk.
 pub struct Backup(Files);
 
 impl Backup {

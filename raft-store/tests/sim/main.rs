@@ -26,11 +26,11 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use world::World;
 
 const TEST: &str = "seeds";
-/// The seeds of an ordinary run, and the virtual time for which each runs with faults.
+/// The seeds of an ordinary simulation run.
 const SEEDS: std::ops::Range<u64> = 1..5;
 const SECONDS: u64 = 15;
 
-/// The markers in a seed's output that precede its outcome and its number of simulated seconds.
+/// The marker in a seed's output that precedes its outcome.
 const OUTCOME: &str = ": outcome ";
 const SIMULATED: &str = ": simulated seconds ";
 /// The marker in the output of a seed whose members have written compressed records and references.
@@ -256,7 +256,7 @@ fn combined_fault_scenarios_pass() {
     }
 }
 
-/// Each planted bug must make a scenario fail that passes without it.
+/// Checks that each planted bug makes a scenario fail that passes without it.
 #[cfg(feature = "planted-bugs")]
 #[test]
 fn planted_bugs_are_found() {

@@ -40,11 +40,11 @@ struct Pipe {
     writer: Option<Waker>,
 }
 
-/// How bad the network is.
+/// The parameters that degrade the simulated network.
 #[derive(Clone, Copy, Debug)]
 pub struct Quality {
     pub latency_micros: (u64, u64),
-    /// One in this many writes resets its connection.
+    /// The rarity of connection resets: one in this many writes resets its connection.
     pub reset_ratio: u32,
 }
 
@@ -65,13 +65,13 @@ pub struct State {
     pub now: u64,
     random: StdRng,
     pub quality: Quality,
-    /// Directions in which nothing gets through.
+    /// The ordered pairs of hosts between which no traffic gets through.
     pub blocked: BTreeSet<(usize, usize)>,
-    /// Directions in which a firewall refuses new connections.
+    /// The ordered pairs of hosts between which a firewall refuses new connections.
     pub refused: BTreeSet<(usize, usize)>,
     /// The round trip to hosts that are far from all others, nanoseconds.
     pub distant: BTreeMap<usize, u64>,
-    /// A host behind 1 Mbit/s with 2 % loss.
+    /// The host, if any, whose link is throttled to 1 Mbit/s with 2 % packet loss.
     pub throttled: Option<usize>,
     listening: BTreeMap<String, Listening>,
     pipes: BTreeMap<u64, Pipe>,
@@ -151,7 +151,7 @@ impl Pipe {
     }
 }
 
-/// The whole network.
+/// The simulated network between all hosts.
 #[derive(Clone)]
 pub struct Net(Arc<Mutex<State>>);
 

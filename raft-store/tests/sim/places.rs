@@ -1,4 +1,4 @@
-//! Members that are far away, behind a slow link, at a new address, or at two addresses at once.
+//! Simulation scenarios with members that are far away, behind a slow link, at a new address, or at two addresses at once.
 
 use std::time::Duration;
 
@@ -62,7 +62,7 @@ pub fn clone(world: &mut World) {
     });
 }
 
-/// A member comes back at another address. Then it moves to another machine while its former process is cut off.
+/// Restarts a member at another address, and then moves it to another machine while its former process is cut off.
 pub fn relocate(world: &mut World) {
     if !world.may_move {
         return;
@@ -112,7 +112,7 @@ pub fn damaged_elsewhere(world: &mut World) {
     world.require("the removed member ends", |world| world.hosts[at].retired);
 }
 
-/// All members are far apart, lose their leader, and start without knowing the distance.
+/// Runs a scenario in which all members are far apart, lose their leader, and start without knowing their round-trip times.
 pub fn distance(world: &mut World) {
     let mut voters = world.calm();
     let round_trip = *[120, 300, 600]
@@ -139,7 +139,7 @@ pub fn distance(world: &mut World) {
     world.require_progress(voters[0]);
 }
 
-/// A member catches up, from the log or by a snapshot, over a link on which one entry takes longer than any timeout.
+/// Checks that a member catches up, from the log or by a snapshot, over a link on which one entry takes longer than any timeout.
 pub fn slow_link(world: &mut World) {
     let voters = world.calm();
     let (at, other) = (voters[0], voters[1]);

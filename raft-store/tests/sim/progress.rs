@@ -116,7 +116,7 @@ impl World {
             .collect()
     }
 
-    /// Lets the present partitions and outages last. If they leave a healthy majority that can talk, it must accept a write.
+    /// Keeps the current partitions and outages in place. If they leave a healthy majority that can communicate, it must accept a write.
     pub fn hold_faults(&mut self) {
         let starts: Vec<u64> = self
             .hosts

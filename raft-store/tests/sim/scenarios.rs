@@ -1,4 +1,5 @@
-//! Faults in a fixed order, and what must follow: how soon another member leads, and when none may. All times are virtual.
+//! Simulation scenarios with faults in a fixed order, and checks of the result: how soon another member leads, and when none may. All times
+//! are virtual.
 
 use raft_store::{Bootstrap, Error, PutRequest};
 
@@ -66,7 +67,7 @@ impl World {
         stores.map(|store| store.leader().term).max()
     }
 
-    /// Milliseconds that a linearizable read and then a write take at this host.
+    /// Does a linearizable read and then a write at host `at`, and returns the milliseconds that they took.
     fn write(&mut self, at: usize) -> u64 {
         let (begun, value) = (self.net.now(), self.net.now().to_string());
         let pending = self.call(at, |store| async move {
@@ -145,7 +146,7 @@ fn resets(world: &mut World) {
     }
 }
 
-/// A leader that has just been elected does not remove one of the two members that are up.
+/// Checks that a leader that has just been elected does not remove one of the two members that are up.
 fn removal_after_election(world: &mut World) {
     let former = world.recover();
     let (successor, third) = ((former + 1) % 3, (former + 2) % 3);
@@ -209,7 +210,7 @@ fn removed_learner(world: &mut World) {
     world.require("the learner ends", |world| world.hosts[learner].retired);
 }
 
-/// Either master may fail while the witness is far away.
+/// Checks that the cluster survives the failure of either master while the witness is far away.
 fn far_witness(world: &mut World) {
     let witness = add_witness(world);
     for (lost, round_trip) in [(0, 130), (1, 600), (0, 600)] {
@@ -221,7 +222,7 @@ fn far_witness(world: &mut World) {
     }
 }
 
-/// The only survivor that has the newest writes is the witness.
+/// Checks the failover in which the witness is the only surviving member that has the newest writes.
 fn witness(world: &mut World) {
     let witness = add_witness(world);
     for slowness in [1, 30] {

@@ -15,7 +15,7 @@ const KEYS: u32 = 5;
 /// The TTL of the workload's leases, in seconds.
 const LEASE_TTL: i64 = 3;
 
-/// One client, with a member of its own.
+/// A simulated client, which sends all its requests to one member.
 pub struct Client {
     pub id: u64,
     pub store: Store,

@@ -12,7 +12,7 @@ use raft_store::*;
 use crate::harness::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_member_writes_reads_and_watches() {
+async fn every_member_serves_writes_reads_and_watches() {
     let cluster = Cluster::found(3).await;
     let mut watcher = cluster
         .member(2)
@@ -159,7 +159,7 @@ async fn a_leader_without_a_quorum_knows_of_no_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn five_members_with_a_learner_that_is_promoted_when_asked() {
+async fn learner_added_to_five_members_is_promoted_only_on_request() {
     let mut cluster = Cluster::found(5).await;
     let url = free_url();
     let added = cluster.member(1).member_add(vec![url.clone()], true);
@@ -351,7 +351,7 @@ async fn member_that_was_offline_for_long_receives_a_snapshot() {
     cluster.close().await;
 }
 
-/// A CA, and the TLS files of members that it has signed.
+/// Creates a CA and member certificates signed by it in `dir`, and returns their TLS configuration.
 fn tls_files(dir: &std::path::Path) -> PeerTls {
     let file = |name: &str, text: String| {
         let path = dir.join(name);

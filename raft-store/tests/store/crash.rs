@@ -36,7 +36,7 @@ async fn all(store: &Store) -> Result<RangeResponse, Error> {
     store.range(request).await
 }
 
-/// Key → revision of its newest acknowledged write.
+/// The revision of the newest acknowledged write of each key.
 type Acknowledged = BTreeMap<String, i64>;
 
 async fn check(dir: &Path, acknowledged: &Acknowledged, what: &str) {
@@ -75,7 +75,7 @@ fn end_of_log(bytes: &[u8]) -> usize {
     (last + 1).next_multiple_of(8)
 }
 
-/// A member whose state was flushed once, and the log as it was after each acknowledged write since.
+/// A recording for crash tests: a member's data after one flush of its state, and its log as it was after each acknowledged write since.
 struct Recorded {
     base: PathBuf,
     log: Vec<u8>,
@@ -115,7 +115,7 @@ async fn record(dir: &Path) -> Recorded {
 }
 
 impl Recorded {
-    /// A copy of the member as of the flush, with this log.
+    /// Copies the member's data as of the flush to `to`, and replaces its log with `log`.
     fn with_log(&self, to: &Path, log: &[u8]) {
         let _ = fs::remove_dir_all(to);
         copy(&self.base, to);

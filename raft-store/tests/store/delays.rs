@@ -7,7 +7,7 @@ use raft_store::Config;
 use crate::harness::{get, open, put};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn write_that_nobody_joins_is_acknowledged_after_its_delay() {
+async fn delayed_write_with_no_other_write_to_batch_with_is_acknowledged_after_its_delay() {
     const DELAY: Duration = Duration::from_millis(50);
     let dir = tempfile::tempdir().unwrap();
     let store = open(&Config::new(dir.path())).await;
@@ -19,7 +19,7 @@ async fn write_that_nobody_joins_is_acknowledged_after_its_delay() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn delayed_writes_share_the_entry_of_a_later_write() {
+async fn delayed_writes_share_the_log_entry_of_a_later_write() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&Config::new(dir.path())).await;
     store.ready().await.unwrap();

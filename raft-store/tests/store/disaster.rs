@@ -18,7 +18,7 @@ async fn save(store: &Store, file: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_members_restore_one_file_and_form_a_cluster() {
+async fn three_members_restored_from_one_snapshot_form_a_cluster() {
     let mut cluster = Cluster::found(3).await;
     for n in 0..20 {
         put(

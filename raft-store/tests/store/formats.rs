@@ -31,7 +31,7 @@ async fn write(store: &Store, round: &str) {
     }
 }
 
-/// All keys at every revision.
+/// Reads all keys at every revision of the store.
 async fn history(store: &Store) -> Vec<Vec<KeyValue>> {
     let mut states = Vec::new();
     for revision in 1..=within(store.read_index()).await.unwrap() {
@@ -52,7 +52,7 @@ async fn stop(store: Store, dir: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_are_converted_one_at_a_time_and_keep_their_history() {
+async fn members_are_converted_to_the_0_4_format_one_at_a_time_and_keep_their_history() {
     let mut cluster = Cluster::found(3).await;
     for at in 0..3 {
         let dir = cluster.configs[at].data_dir.clone();
@@ -71,7 +71,7 @@ async fn members_are_converted_one_at_a_time_and_keep_their_history() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn format_is_raised_again_by_request_or_after_the_delay() {
+async fn downgraded_data_format_is_upgraded_again_on_request_or_after_the_delay() {
     let dir = tempfile::tempdir().unwrap();
     let (path, config) = (dir.path(), Config::new(dir.path()));
     let store = open(&config).await;

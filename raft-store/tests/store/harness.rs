@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 pub const LIMIT: Duration = Duration::from_secs(60);
 
-/// Cuts members off, and counts what is sent to them.
+/// A simulated network switch that cuts members off, and counts the bytes sent to them.
 #[derive(Clone)]
 pub struct Switch(Arc<watch::Sender<Wires>>);
 
@@ -86,7 +86,7 @@ impl Switch {
     }
 }
 
-/// TCP as one member sees it, through the switch.
+/// A member's peer network, whose TCP connections go through the test's [`Switch`].
 struct Switched {
     tcp: Tcp,
     own: String,
@@ -162,7 +162,7 @@ impl AsyncWrite for Stream {
     }
 }
 
-/// Some members of one cluster; each may be down.
+/// A test cluster of store members in this process, each of which may be down.
 pub struct Cluster {
     _dir: tempfile::TempDir,
     pub configs: Vec<Config>,
@@ -314,7 +314,7 @@ pub async fn await_closed(data_dir: &Path) {
     within(closed).await.unwrap().unwrap();
 }
 
-/// Opens a member; one of the same directory may still be closing in this process.
+/// Opens a member's store, waiting if an earlier store on the same directory is still closing in this process.
 pub async fn open(config: &Config) -> Store {
     let opened = async {
         loop {

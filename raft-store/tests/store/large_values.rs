@@ -1,4 +1,4 @@
-//! Values in blob files: they count for the quota, their space comes back, and damage to them is noticed.
+//! Tests of values in blob files: they count towards the quota, their space is reclaimed, and damage to them is detected.
 
 use std::fs;
 use std::path::{Path, PathBuf};

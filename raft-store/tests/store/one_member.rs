@@ -1,4 +1,4 @@
-//! The store from outside: real disk, real threads.
+//! Black-box tests of a single-member store, with a real disk and real threads.
 
 use std::time::Duration;
 
@@ -131,7 +131,7 @@ async fn written_data_survives_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_writers_share_entries_and_each_gets_its_own_response() {
+async fn concurrent_writers_share_log_entries_and_each_gets_its_own_response() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).await;
     let tasks: Vec<_> = (0..64)

@@ -34,7 +34,7 @@ async fn delete_all(store: &Store) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn over_the_quota_writes_are_refused_until_disarmed() {
+async fn writes_over_the_quota_are_rejected_until_the_alarm_is_disarmed() {
     let dir = tempfile::tempdir().unwrap();
     let mut config = Config::new(dir.path());
     config.quota_backend_bytes = 8 * 1024 * 1024;
@@ -114,7 +114,7 @@ async fn a_compaction_frees_space_without_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_corrupt_cluster_serves_nothing() {
+async fn cluster_with_the_corrupt_alarm_rejects_reads_and_writes() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(Config::new(dir.path())).await.unwrap();
     put(&store, "k", 1).await.unwrap();

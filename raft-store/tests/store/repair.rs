@@ -97,7 +97,8 @@ async fn a_failed_start_writes_nothing_and_putting_the_files_back_ends_the_outag
     }
 }
 
-/// The repair markers in this test have the form in which version 0.4 wrote them.
+/// Checks that a reset rejects data that the leader has found to be wrong. The repair markers in this test have the form in which version
+/// 0.4 wrote them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reset_refuses_data_that_the_leader_found_wrong() {
     let dir = tempfile::tempdir().unwrap();
@@ -214,7 +215,7 @@ async fn a_repaired_member_votes_again_and_keeps_its_old_data() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_of_two_voters_comes_back_at_a_new_address() {
+async fn either_of_two_voters_can_restart_at_a_new_address() {
     let mut cluster = Cluster::found_with(2, |config| config.peer_urls_may_change = true).await;
     put(cluster.member(0), "a", "before").await;
     for at in [0, 1] {
@@ -256,7 +257,7 @@ async fn a_read_that_finds_a_damaged_block_leads_to_a_repair() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_state_and_an_identity_that_are_deleted_while_they_are_open_are_repaired() {
+async fn state_and_identity_files_deleted_while_the_member_runs_are_repaired() {
     let mut cluster = Cluster::found(3).await;
     put(cluster.member(0), "a", "kept").await;
     let data = cluster.configs[0].data_dir.clone();
@@ -280,7 +281,8 @@ async fn outdated_identity_file_causes_no_data_to_be_deleted() {
     assert!(dir.path().join("lost+found/state.1/CURRENT").exists());
 }
 
-/// The last probe was made before the new member started, and the next probe is up to a second away.
+/// Checks that a member that has just joined is reported as responding, although the last probe was made before it started and the next is
+/// up to a second away.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_has_just_joined_is_reported_as_responding() {
     let mut cluster = Cluster::found(1).await;

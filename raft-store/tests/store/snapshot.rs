@@ -289,7 +289,7 @@ async fn members_that_restore_the_same_file_agree_on_their_ids() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_survivor_becomes_a_cluster_of_one() {
+async fn surviving_member_can_be_turned_into_a_single_member_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("survivor");
     let store = sample(&path).await;

@@ -115,7 +115,7 @@ fn outcome(text: &str) -> anyhow::Result<Outcome> {
 }
 
 #[test]
-fn frequent_settings_start_and_only_unsafe_ones_are_refused() {
+fn frequently_used_k3s_settings_are_accepted_unless_ignoring_them_is_unsafe() {
     assert!(SETTINGS.is_sorted_by(|a, b| a.0 >= b.0));
     let frequent = SETTINGS.iter().map(|(_, text, expected)| (text, expected));
     for (text, expected) in frequent.chain(BORDER.iter().map(|(text, expected)| (text, expected))) {
@@ -129,7 +129,7 @@ fn frequent_settings_start_and_only_unsafe_ones_are_refused() {
 }
 
 #[test]
-fn values_of_the_wrong_form_are_reported_with_the_other_problems() {
+fn malformed_config_values_are_reported_together_with_the_other_errors() {
     let text =
         "node-name: [a, b]\ntls-san: {a: b}\nrootless: true\ncluster-cidr: x\ncluster-dns: y";
     let error = outcome(text).unwrap_err().to_string();

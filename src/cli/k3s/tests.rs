@@ -109,9 +109,10 @@ fn unsupported_setting_is_reported_without_its_value() {
     }
 }
 
-/// Each paragraph of the file has a flag of k3s, and then the names of its component's flags in Kubernetes.
+/// Checks that the k3s table has a row for every flag of each Kubernetes component. Each paragraph of `component_flags.txt` has a flag of
+/// k3s, and then the names of its component's flags in Kubernetes.
 #[test]
-fn every_flag_of_a_component_has_a_row() {
+fn every_kubernetes_component_flag_has_a_row_in_the_k3s_table() {
     let server = role("server");
     for component in include_str!("component_flags.txt").split("\n\n") {
         let mut words = component.split_whitespace();

@@ -1,4 +1,4 @@
-//! Which names of the cluster can complete an unfinished command line. Pure.
+//! Decides which kind of name from the cluster can complete an unfinished command line. Pure.
 
 use admin::cluster::ClusterAccess;
 use clap::{Arg, CommandFactory};

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_backup_with_later_changes_gives_a_warning() {
+    fn restore_warns_only_if_the_continuous_backup_is_newer_than_the_snapshot() {
         let time = "2027-01-31T09:30:00Z".parse().unwrap();
         let windows = [50, 100].map(|revision| Window {
             timeline: 1,

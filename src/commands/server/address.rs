@@ -20,7 +20,7 @@ pub(super) async fn wait(args: &ServerArgs, health: &Health) -> IpAddr {
     address
 }
 
-/// Returns when the machine has another address in place of the advertised one.
+/// Waits until the machine's advertised address has been replaced by another.
 pub(super) async fn changed(args: &ServerArgs, resolved: &ResolvedConfig) {
     if fixed(args).is_some() {
         return std::future::pending().await;
@@ -38,7 +38,7 @@ pub(super) fn listen(args: &ServerArgs, advertised: IpAddr) -> SocketAddr {
     }
 }
 
-/// Where this machine reaches the API once it listens.
+/// Returns the address at which this machine reaches its own API server once that listens.
 pub(super) fn local(args: &ServerArgs, advertised: IpAddr) -> SocketAddr {
     control_plane::local_address(listen(args, advertised))
 }

@@ -18,7 +18,7 @@ use crate::cli::ServerArgs;
 
 const FIX: &str = "fix the cause on this master; until then it hands leadership, and with it the address, to another";
 
-/// What decides whether this master can hold an address.
+/// The master's addresses and network interface, which decide whether it can hold the virtual IP.
 struct Master {
     advertised: IpAddr,
     bound: IpAddr,

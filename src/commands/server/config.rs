@@ -1,4 +1,4 @@
-//! What the control plane of a master is started with, and the task that notices when its features are out of date.
+//! The configuration with which a master's control plane is started, and the task that notices when its features are out of date.
 
 use anyhow::Result;
 use control_plane::{ControlPlaneConfig, Leadership, LivingMasters};

@@ -13,7 +13,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 
-/// The tunnel of an agent that connects every stream to `server`, and responds with `status`.
+/// Returns an in-memory tunnel to a fake agent that responds with `status` and connects every stream to `server`.
 pub async fn tunnel(status: StatusCode, server: Option<SocketAddr>) -> SendRequest<Empty<Bytes>> {
     let (near, far) = tokio::io::duplex(64 << 10);
     let service = service_fn(move |mut request: Request<Incoming>| async move {

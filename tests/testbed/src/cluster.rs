@@ -31,7 +31,7 @@ const WITHOUT_NODE: [&str; 3] = [
     "--bind-address=127.0.0.1",
 ];
 
-/// One server, stopped and cleaned when dropped.
+/// A test cluster with a single server process, which is stopped and cleaned up on drop.
 pub struct Cluster {
     directory: tempfile::TempDir,
     pub arguments: Vec<String>,
@@ -77,19 +77,20 @@ impl Cluster {
         Self::with_node_and_programs(&[], flags)
     }
 
-    /// A control plane that finds the programs in these folders.
+    /// Starts a control plane without a node, with the folders `programs` first on its `PATH`.
     pub fn control_plane_with_programs(programs: &[PathBuf]) -> Result<Self> {
         Self::start_with(tempfile::tempdir()?, &WITHOUT_NODE, false, programs)
     }
 
-    /// A master with a node, and with folders whose programs the node prefers to the machine's.
+    /// Starts a master with a node, with the folders `programs` first on its `PATH`, so that the node prefers their programs to the
+    /// machine's.
     pub fn with_node_and_programs(programs: &[PathBuf], flags: &[&str]) -> Result<Self> {
         ensure_root_in_sandbox()?;
         let flags = [&["--healthz-port=0", NO_DISK_EVICTION], flags].concat();
         Self::start_with(tempfile::tempdir()?, &flags, true, programs)
     }
 
-    /// A control plane on the data directory in an archive (`.tar.xz`, with one folder at its top).
+    /// Starts a control plane on a data directory that is unpacked from an archive (`.tar.xz`, with one folder at its top).
     pub fn from_archive(archive: &Path) -> Result<Self> {
         let directory = tempfile::tempdir()?;
         let unpacked = Command::new("tar")
@@ -109,7 +110,7 @@ impl Cluster {
         Self::start_in(directory, &WITHOUT_NODE, false)
     }
 
-    /// A control plane on a master's snapshot, with that master's token.
+    /// Starts a control plane that is restored from a master's snapshot, with that master's token.
     pub fn from_snapshot(snapshot: &Path, token: &str) -> Result<Self> {
         let directory = tempfile::tempdir()?;
         let mut restore = Command::new(binary()?);
@@ -244,7 +245,7 @@ impl Cluster {
         self.data_dir().join("server.log")
     }
 
-    /// The first kubectl of this machine.
+    /// Returns a kubectl for this cluster, which uses the first kubectl binary that was found on this machine.
     pub fn kubectl(&self) -> Result<Kubectl> {
         let program = kubectls()
             .into_iter()

@@ -55,7 +55,7 @@ pub fn output(command: &mut Command) -> Result<String> {
     printed(command, ended)
 }
 
-/// As [`output`], while other tasks go on.
+/// Runs the command like [`output`], but asynchronously.
 pub async fn output_async(command: &mut tokio::process::Command) -> Result<String> {
     let ended = command.kill_on_drop(true).output().await;
     printed(command.as_std(), ended)

@@ -29,8 +29,8 @@ const EXEMPT: [&str; 5] = [" DEBUG ", " TRACE ", "\"DEBUG\"", "\"TRACE\"", "open
 
 static IS_ALLOWED: AtomicBool = AtomicBool::new(false);
 
-/// Disables the checks for debug text in this test, which has a process of its own. Earlier releases show debug text, and this version
-/// passes theirs on.
+/// Disables the checks for debug text in this test, which has a process of its own. Tests with earlier releases need that, since those show
+/// debug text and this version passes it on.
 pub(crate) fn allow() {
     IS_ALLOWED.store(true, Ordering::Relaxed);
 }

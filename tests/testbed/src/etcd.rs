@@ -29,7 +29,7 @@ pub enum Program {
 }
 
 impl Program {
-    /// The name that tests and documents call it by.
+    /// Returns the name by which tests and documents refer to this program.
     pub fn name(self) -> &'static str {
         match self {
             Program::Etcd34 => "3.4",
@@ -56,7 +56,7 @@ impl Program {
     }
 }
 
-/// A program of etcd 3.4: `etcd` or `etcdctl`.
+/// Returns the path of a program of etcd 3.4: `etcd` or `etcdctl`.
 pub fn etcd_3_4(program: &str) -> Result<PathBuf> {
     installed_etcd("3.4", program)
 }
@@ -261,7 +261,7 @@ impl StoreProcess {
         self.process.as_ref().map(Process::pid)
     }
 
-    /// Where a test may leave files of its own.
+    /// Returns the store's temporary directory, in which a test may also put its own files.
     pub fn directory(&self) -> &Path {
         self.directory.path()
     }
@@ -272,9 +272,9 @@ impl StoreProcess {
         self.revive()
     }
 
-    /// Starts the process again if a request made it end.
+    /// Restarts the store's process if a request has crashed it.
     ///
-    /// A process closes its connections before its exit can be seen, so the log counts too: Go prints its panic before both.
+    /// A process closes its connections before its exit can be seen, so the log is checked too: Go prints its panic before both.
     pub fn revive(&mut self) -> Result<()> {
         let panicked = self.log().contains("\ngoroutine ");
         if let Some(mut process) = self.process.take() {

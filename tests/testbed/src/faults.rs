@@ -17,7 +17,7 @@ pub use preload::{CLOCK_OFFSET, Preload, SLOW_FSYNC};
 pub enum Fault {
     /// No packet passes between the machine and the others.
     Partition,
-    /// This share of the packets between the machine and the others is lost, in each direction.
+    /// This percentage of the packets between the machine and the others is lost, in each direction.
     Loss { percent: u64 },
     /// The round trip between the machine and the others takes this long.
     Delay(Duration),

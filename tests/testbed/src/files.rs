@@ -1,4 +1,4 @@
-//! Where the files are that tests need: those of the clone, of the build, and of the test setup.
+//! The paths of the files that tests need: those of the repository clone, of the build, and of the test setup.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,7 +8,8 @@ use anyhow::{Context, Result, ensure};
 use crate::command::output;
 use crate::sandbox::ensure_host_is_safe;
 
-/// The root of the clone that cargo runs this in, or else that it was built in. Clones may share a target directory.
+/// Returns the root of the repository clone in which cargo runs this program, or else of the one in which it was built. Clones may share a
+/// target directory.
 pub fn repository() -> PathBuf {
     let manifest = std::env::var_os("CARGO_MANIFEST_DIR");
     let manifest = PathBuf::from(manifest.unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into()));
@@ -22,7 +23,7 @@ pub fn script(name: &str) -> PathBuf {
     repository().join("scripts").join(name)
 }
 
-/// The place of a file that is built with the same profile as this program or test. It may be missing.
+/// Returns the path of a build artifact of the same profile as this program or test. The file may be missing.
 pub fn beside(name: &str) -> Result<PathBuf> {
     let own = std::env::current_exe()?;
     let mut folders = own.ancestors().skip(1);
@@ -31,7 +32,7 @@ pub fn beside(name: &str) -> Result<PathBuf> {
     Ok(folder.context("a program is in a folder")?.join(name))
 }
 
-/// As [`beside`], but a missing file is an error.
+/// Returns the path of a build artifact like [`beside`], but fails if the file is missing.
 pub fn built(name: &str) -> Result<PathBuf> {
     let file = beside(name)?;
     ensure!(
@@ -42,7 +43,7 @@ pub fn built(name: &str) -> Result<PathBuf> {
     Ok(file)
 }
 
-/// The `xebec` that was built beside this test. Root gets it only in a sandbox.
+/// Returns the path of the `xebec` binary that was built with this test. Fails for root outside a sandbox.
 pub fn binary() -> Result<PathBuf> {
     ensure_host_is_safe()?;
     built("xebec")
@@ -84,7 +85,7 @@ pub fn containerd_1_7() -> Result<PathBuf> {
     folder.context("no containerd 1.7: run scripts/setup-tests.sh")
 }
 
-/// Where the test setup keeps what it has installed.
+/// Returns the directory in which the test setup keeps the tools that it has installed.
 pub fn cache() -> Option<PathBuf> {
     let cache = std::env::var_os("XDG_CACHE_HOME")
         .map(PathBuf::from)
@@ -92,7 +93,7 @@ pub fn cache() -> Option<PathBuf> {
     Some(cache?.join("xebec"))
 }
 
-/// Where Python finds some installed clients: `etcd3`, `patroni` or `kopf`.
+/// Returns the directory from which Python imports one of the installed clients: `etcd3`, `patroni` or `kopf`.
 pub fn python_clients(name: &str) -> Result<PathBuf> {
     let cache = cache().context("neither XDG_CACHE_HOME nor HOME is set")?;
     let path = cache.join("python").join(name);

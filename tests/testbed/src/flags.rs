@@ -11,7 +11,7 @@ pub fn api_url(master: Ipv4Addr) -> String {
     format!("https://{master}:6443")
 }
 
-/// `server`, with its flags.
+/// Returns the arguments that start a master: the subcommand `server` and its flags.
 pub fn master(name: &str, data_dir: &Path, address: Ipv4Addr) -> Vec<String> {
     vec![
         "server".to_owned(),
@@ -21,7 +21,7 @@ pub fn master(name: &str, data_dir: &Path, address: Ipv4Addr) -> Vec<String> {
     ]
 }
 
-/// `agent`, with its flags except for the token.
+/// Returns the arguments that start an agent: the subcommand `agent` and its flags, except for the token.
 pub fn agent(name: &str, data_dir: &Path, address: Ipv4Addr, master: Ipv4Addr) -> Vec<String> {
     vec![
         "agent".to_owned(),

@@ -17,17 +17,18 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 /// The duration above which a command is reported as slow in the test's output.
 const SLOW: Duration = Duration::from_secs(3);
 
-/// Installs a copy of the root `$2` with the host name `$3`. It is one file, because deleting the files of a root can take half a minute.
+/// A script that creates a machine's disk from a copy of the root file system `$2`, with the host name `$3`. The disk is one image file,
+/// because deleting the files of a root can take half a minute.
 const CREATE_DISK: &str = r#"
 truncate --size=16G "$1/disk"; mkfs.ext4 -q -d "$2" "$1/disk"; mkdir "$1/root"; mount -o loop "$1/disk" "$1/root"
 cd "$1/root/etc"; echo "$3" >hostname; : >machine-id; : >resolv.conf
 "#;
-/// Removes the cgroups and the loop devices of a machine whose processes have ended.
+/// A script that removes the cgroups and the loop devices of a machine whose processes have ended.
 const RELEASE: &str = r#"
 find /sys/fs/cgroup -depth -type d -path "*/${1##*/}*" -delete
 losetup --noheadings --output NAME,BACK-MAJ:MIN | awk -v disk="$(mountpoint -d "$1/root")" '$2 == disk { print $1 }' | xargs -r losetup --detach
 "#;
-/// Lists all that Xebec or its pods could leave behind.
+/// A script that lists everything that Xebec or its pods could leave behind on a machine.
 const TRACES: &str = r"
 ip -brief address | awk '{$2 = 0; print}' | sed 's/ fe80.*//'; ip route; ip netns list
 nft list ruleset 2>/dev/null | grep -iE 'xebec|kube' || true
@@ -38,9 +39,9 @@ find /etc /usr /var /opt -name '*xebec*' -o -name kubelet -o -path '/var/log/pod
 ";
 
 pub struct FreshMachine {
-    /// The id of its systemd, outside its namespaces.
+    /// The process id of the machine's systemd, as seen from outside the machine's namespaces.
     init: String,
-    /// The parent of its systemd. None while the machine is off.
+    /// The parent process of the machine's systemd; `None` while the machine is off.
     holder: Option<Process>,
     directory: tempfile::TempDir,
     pub host: Host,
@@ -66,7 +67,7 @@ impl FreshMachine {
         Ok(machine)
     }
 
-    /// Ends the machine without a word to its peers, and boots it again. It keeps only its disk, and that includes unsynced writes.
+    /// Cuts the machine's power without notifying its peers, and boots it again. It keeps only its disk, including unsynced writes.
     pub fn power_cycle(&mut self, network: &Network) -> Result<()> {
         self.host.set_plugged(false)?;
         self.power_off()?;
@@ -98,7 +99,7 @@ impl FreshMachine {
         })
     }
 
-    /// A script that runs outside the machine, with its folder as `$1`.
+    /// Returns a command that runs `script` outside the machine, with the machine's folder as `$1`.
     fn outside(&self, script: &str) -> Command {
         let mut command = Command::new("sh");
         command.args(["-euc", script, "sh"]);
@@ -106,7 +107,7 @@ impl FreshMachine {
         command
     }
 
-    /// The place at which the caller finds a file of the machine's disk.
+    /// Translates an absolute path on the machine's disk to the path at which the caller can access it.
     pub fn path(&self, absolute: &str) -> PathBuf {
         self.directory.path().join(format!("root{absolute}"))
     }

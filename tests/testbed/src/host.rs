@@ -14,13 +14,13 @@ pub(crate) const NAMESPACES: &str = "/run/netns";
 
 /// A host on a [`crate::Network`]. It is removed when dropped; a process that still runs on it keeps its namespace.
 pub struct Host {
-    /// The name of its namespace, and of its cable's end at the bridge. None if it shares the caller's network.
+    /// The name of the host's network namespace, and of its veth end at the bridge. `None` if the host shares the caller's network.
     name: Option<String>,
     pub address: Ipv4Addr,
 }
 
 impl Host {
-    /// A host that is one of the caller's own addresses.
+    /// Returns a host that has one of the caller's own addresses, and no namespace of its own.
     pub(crate) fn local(address: Ipv4Addr) -> Self {
         Self {
             name: None,
@@ -40,7 +40,7 @@ impl Host {
         name.context("a host on loopback has no links of its own")
     }
 
-    /// The file by which a thread enters this host; none if it shares the caller's network.
+    /// Returns the path of the host's network namespace, or `None` if it shares the caller's network.
     pub fn namespace(&self) -> Option<PathBuf> {
         Some(Path::new(NAMESPACES).join(self.name.as_ref()?))
     }

@@ -31,7 +31,7 @@ impl Kubectl {
         &self.kubeconfig
     }
 
-    /// A command that is not started yet.
+    /// Builds a kubectl command with these arguments, without starting it.
     pub fn command(&self, arguments: &str) -> Command {
         let mut command = Command::new(&self.program);
         command

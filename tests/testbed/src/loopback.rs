@@ -12,10 +12,10 @@ use crate::command::output_async;
 use crate::flags;
 use crate::process::Process;
 
-/// How long a server gets to end by itself. An instrumented build writes its profile only then.
+/// How long a server may take to exit gracefully. An instrumented build writes its profile only on such an exit.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Servers that are killed when dropped. Their data stays.
+/// A group of servers on loopback, which are killed on drop. Their data is kept.
 #[derive(Default)]
 pub struct Loopback {
     pub members: Vec<LoopbackMember>,

@@ -18,7 +18,7 @@ use crate::wait::eventually;
 
 /// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
-/// The disk of a master that runs no pods is in memory.
+/// The size of the data disk of a master that runs no pods. That disk is in memory.
 const MASTER_DISK_BYTES: u64 = 1 << 30;
 /// The disk of a node is an ext4, since containerd needs overlays. So is any disk that can lose power.
 const NODE_DISK_BYTES: u64 = 2 << 30;
@@ -29,9 +29,9 @@ pub struct Machine {
     /// The binary that is started, which is another version of `xebec` if a test says so.
     pub program: PathBuf,
     pub arguments: Vec<String>,
-    /// Further variables of the process.
+    /// Additional environment variables of the Xebec process.
     pub environment: Vec<(String, String)>,
-    /// The directory itself, or a folder on the disk that is mounted in it.
+    /// The data directory: the machine's directory itself, or a folder on the disk that is mounted in it.
     data_dir: PathBuf,
     directory: tempfile::TempDir,
     pub host: Host,
@@ -56,7 +56,7 @@ impl Machine {
         Ok(machine)
     }
 
-    /// As [`Machine::start_program`], but nothing runs until [`Machine::spawn`].
+    /// Prepares a machine like [`Machine::start_program`], but runs nothing until [`Machine::spawn`] is called.
     pub fn prepare(
         program: PathBuf,
         host: Host,
@@ -85,7 +85,7 @@ impl Machine {
         })
     }
 
-    /// A machine with a disk that can be full or slow, and a clock that can jump. It has no arguments yet.
+    /// Prepares a machine for fault injection, with a disk that can be full or slow and a clock that can jump. It has no arguments yet.
     pub(crate) fn for_faults(host: Host, planned: &Planned) -> Result<Self> {
         let (directory, program) = (tempfile::tempdir()?, binary()?);
         let (slow_fsync, clock_offset) = (built(SLOW_FSYNC)?, built(CLOCK_OFFSET)?);
@@ -183,7 +183,7 @@ impl Machine {
         self.data_dir.join("server/admin.kubeconfig")
     }
 
-    /// The newest kubectl with this master's kubeconfig, as soon as the master has written that.
+    /// Waits until this master has written its kubeconfig, and returns the newest kubectl with that kubeconfig.
     pub fn kubectl(&mut self) -> Result<Kubectl> {
         let kubeconfig = self.kubeconfig();
         eventually("the admin kubeconfig is written", WAIT_TIMEOUT, || {
@@ -221,7 +221,7 @@ pub fn clean_data(data_dir: &Path) {
     purge(Command::new, data_dir);
 }
 
-/// `command` runs a program where the agent ran.
+/// Runs `xebec halt --purge` on an agent's data directory. `command` builds the command that runs a program on the agent's host.
 fn purge(command: impl FnOnce(PathBuf) -> Command, data_dir: &Path) {
     let purged = binary().and_then(|xebec| halt(command(xebec), data_dir, &["--purge"]));
     if let Err(error) = purged {

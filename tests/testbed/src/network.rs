@@ -13,11 +13,11 @@ use crate::host::{Host, NAMESPACES};
 use crate::sandbox::ensure_root_in_sandbox;
 
 const LINKS: &str = "/sys/class/net";
-/// Without a MAC address of its own, a bridge changes it as hosts are plugged in.
+/// The fixed MAC address of the bridge. Without one, a bridge changes its address as hosts are plugged in.
 const BRIDGE_MAC: &str = "02:00:00:00:01:00";
-/// The bridge of [`Network::of_this_process`] is named by this and the process id.
+/// The name prefix of the bridge of [`Network::of_this_process`], which is followed by the process id.
 const PROCESS_BRIDGES: &str = "xc";
-/// Its addresses begin with these bytes, which hardly anything else on a test machine uses.
+/// The first two bytes of the addresses of [`Network::of_this_process`], which hardly anything else on a test machine uses.
 const PROCESS_RANGE: [u8; 2] = [172, 30];
 
 /// The counter that numbers the networks in this sandbox.
@@ -25,7 +25,7 @@ static NETWORKS: AtomicU8 = AtomicU8::new(0);
 
 /// A /24 that hosts are plugged into. The caller has its first address. It is removed when dropped.
 pub struct Network {
-    /// None on loopback.
+    /// The name of the network's bridge; `None` for a network on loopback.
     bridge: Option<String>,
     prefix: [u8; 3],
 }
@@ -49,7 +49,7 @@ impl Network {
         Self::create(&bridge, [first, second, third])
     }
 
-    /// Addresses of loopback. Its hosts need no root, and have no links to cut.
+    /// Returns a network of loopback addresses. Its hosts need no root, and have no links to cut.
     pub fn loopback() -> Self {
         Self {
             bridge: None,
@@ -57,7 +57,8 @@ impl Network {
         }
     }
 
-    /// The name of the bridge may have 11 bytes: its hosts' devices add four.
+    /// Creates a network with this bridge and address prefix. The bridge's name may have at most 11 bytes, since the names of its hosts'
+    /// devices add four.
     pub(crate) fn create(bridge: &str, prefix: [u8; 3]) -> Result<Self> {
         ip(&format!(
             "link add {bridge} address {BRIDGE_MAC} type bridge"
@@ -68,7 +69,7 @@ impl Network {
         Ok(network)
     }
 
-    /// A network that another process has created, and that stays.
+    /// Returns a handle to a network that another process has created. The network is not removed on drop.
     pub(crate) fn existing(bridge: &str, prefix: [u8; 3]) -> ManuallyDrop<Self> {
         let bridge = Some(bridge.to_owned());
         ManuallyDrop::new(Self { bridge, prefix })
@@ -79,7 +80,7 @@ impl Network {
         self.bridge.as_deref()
     }
 
-    /// The address that ends with this number.
+    /// Returns the network's address whose last byte is `last`.
     pub fn address(&self, last: u8) -> Ipv4Addr {
         let [a, b, c] = self.prefix;
         Ipv4Addr::new(a, b, c, last)
@@ -90,7 +91,7 @@ impl Network {
         self.address(1)
     }
 
-    /// A new host whose address ends with this number.
+    /// Creates a host on this network whose address has the last byte `last`.
     pub fn host(&self, last: u8) -> Result<Host> {
         let address = self.address(last);
         let Some(bridge) = &self.bridge else {
@@ -160,7 +161,7 @@ pub(crate) fn has_link(name: &str) -> bool {
     Path::new(LINKS).join(name).exists()
 }
 
-/// Removes the devices and namespaces whose names are chosen.
+/// Removes the network devices and namespaces whose names `is_chosen` accepts.
 pub(crate) fn remove_named(is_chosen: impl Fn(&str) -> bool) -> Result<()> {
     for (what, folder) in [("link", LINKS), ("netns", NAMESPACES)] {
         // The folder is missing if no namespace was ever made.
@@ -188,12 +189,12 @@ fn remove_abandoned() -> Result<()> {
     remove_named(|name| owner(name).is_some_and(|id| !Path::new(&format!("/proc/{id}")).exists()))
 }
 
-/// Spreads the processes that run side by side over the third byte of an address.
+/// Returns a third address byte for this process, chosen so that concurrent processes get different ones.
 fn process_byte() -> u8 {
     (std::process::id() % 200) as u8
 }
 
-/// The third byte of a /24 of [`PROCESS_RANGE`] in which this machine has no address, from `start` on.
+/// Returns the third byte of the first /24 of [`PROCESS_RANGE`] in which this machine has no address, searching from `start` on.
 fn free(addresses: &[Ipv4Addr], start: u8) -> Option<u8> {
     let [first, second] = PROCESS_RANGE;
     let mut candidates = (0..=u8::MAX).map(|step| start.wrapping_add(step));
@@ -215,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_of_another_network_are_not_used_again() {
+    fn new_test_network_avoids_subnets_that_are_already_in_use() {
         let at = |third| Ipv4Addr::new(172, 30, third, 1);
         assert_eq!(free(&[], 85), Some(85));
         assert_eq!(free(&[at(85), at(86), at(88)], 85), Some(87));

@@ -1,4 +1,4 @@
-//! A child process with its log in a file. Tests wait for it by blocking, and chaos and benchmarks while other tasks go on.
+//! A child process with its log in a file. Tests wait for it by blocking, while chaos runs and benchmarks wait asynchronously.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -13,15 +13,15 @@ use crate::wait::eventually;
 
 /// How long a process may take to end on SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a task looks whether a process has ended. Measurements of failovers include up to this much.
+/// The interval at which a task polls whether a process has exited. Measured failover times include up to this much error.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// Lines of a log that a failed test shows.
+/// The number of log lines that a failed test shows.
 pub(crate) const SHOWN_LINES: usize = 200;
 
 /// A running process. It is killed when dropped.
 pub struct Process {
     child: Child,
-    /// Once it is reaped, another process may have its id.
+    /// Whether the process has been reaped, after which another process may have its id.
     is_reaped: bool,
     log: PathBuf,
     is_quiet: bool,
@@ -38,7 +38,7 @@ impl Process {
         })
     }
 
-    /// As [`Process::start`], for a caller that is no test: the log is neither printed nor checked.
+    /// Starts the command like [`Process::start`], for a caller that is not a test: the log is neither printed nor checked.
     pub fn start_quietly(command: &mut Command, log: &Path) -> Result<Self> {
         let mut process = Self::start(command, log)?;
         process.is_quiet = true;
@@ -93,7 +93,7 @@ impl Process {
         Ok(())
     }
 
-    /// Waits until it ends by itself, while other tasks go on.
+    /// Waits asynchronously until the process exits by itself.
     pub async fn wait_async(&mut self) -> Result<()> {
         while self.ended()?.is_none() {
             tokio::time::sleep(EXIT_POLL_INTERVAL).await;
@@ -101,13 +101,13 @@ impl Process {
         Ok(())
     }
 
-    /// kill -9, while other tasks go on.
+    /// Kills the process with SIGKILL, and waits asynchronously for its exit.
     pub async fn kill_async(mut self) -> Result<()> {
         self.send(Signal::SIGKILL)?;
         self.wait_async().await
     }
 
-    /// Ends it as a service manager does: SIGTERM, and SIGKILL after `timeout`. Its exit status does not matter.
+    /// Stops the process as a service manager does: with SIGTERM, and with SIGKILL after `timeout`. Its exit status is ignored.
     pub async fn stop_async(mut self, timeout: Duration) -> Result<()> {
         self.send(Signal::SIGTERM)?;
         match tokio::time::timeout(timeout, self.wait_async()).await {

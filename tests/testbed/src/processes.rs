@@ -53,7 +53,7 @@ impl ProcessId {
         parent.trim().parse().ok().map(Self)
     }
 
-    /// When it was started, in clock ticks since the boot. None once all its threads have ended.
+    /// Returns the process's start time in clock ticks since the boot, or `None` once all its threads have ended.
     pub(crate) fn start_time(self) -> Option<u64> {
         let stat = fs::read_to_string(self.file("stat")).ok()?;
         // The name in parentheses may hold blanks. These are the fields from the third on.

@@ -1,4 +1,4 @@
-//! The binaries of earlier releases, which are outside data.
+//! The binaries of earlier releases, which are part of the external test data.
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -18,7 +18,7 @@ use crate::wait::eventually;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One member; it may be down.
+/// One member of a test cluster of stores, which may be down.
 pub struct StoreMember {
     pub name: String,
     pub client: String,
@@ -27,7 +27,7 @@ pub struct StoreMember {
     pub process: Option<Process>,
 }
 
-/// Members of one cluster; stopped and cleaned when dropped.
+/// A test cluster of store processes, which are stopped and cleaned up on drop.
 pub struct StoreCluster {
     pub program: Program,
     /// The cluster's members. They are dropped before their directory.
@@ -106,7 +106,7 @@ impl StoreCluster {
         port.parse().expect("a URL of ours ends with a port")
     }
 
-    /// Where a test may leave files of its own.
+    /// Returns the cluster's temporary directory, in which a test may also put its own files.
     pub fn directory(&self) -> &Path {
         self.directory.path()
     }
@@ -115,7 +115,7 @@ impl StoreCluster {
         self.directory.path().join(&self.members[at].name)
     }
 
-    /// Both etcdctls, with these members as endpoints.
+    /// Returns etcdctl 3.4 and 3.5, both with these members as endpoints.
     pub fn ctls(&self, members: &[usize]) -> Result<Vec<Etcdctl>> {
         Etcdctl::at_each(&self.endpoints(members))
     }

@@ -23,7 +23,7 @@ pub struct Testbed {
 }
 
 impl Testbed {
-    /// Returns when all masters vote and all nodes are Ready.
+    /// Starts the machines of `plan`, and returns when all masters vote and all nodes are Ready.
     pub fn start(plan: &Plan) -> Result<Self> {
         let mut testbed = Self {
             machines: Vec::new(),
@@ -129,7 +129,7 @@ impl Testbed {
 }
 
 impl Drop for Testbed {
-    /// A paused or isolated machine could not stop cleanly.
+    /// Ends all faults first, because a paused or isolated machine could not stop cleanly.
     fn drop(&mut self) {
         if !self.faults.is_empty()
             && let Err(error) = self.end_faults()
@@ -150,7 +150,7 @@ struct Link {
     round_trip: Duration,
 }
 
-/// The worst fault of either machine decides.
+/// Returns the quality of the path between the machines `a` and `b`, which the worst fault of either machine decides.
 fn link(faults: &[(usize, Fault)], a: usize, b: usize) -> Link {
     let mut link = Link::default();
     let at_an_end = |index: usize| a != b && (index == a || index == b);

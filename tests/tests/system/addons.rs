@@ -158,7 +158,7 @@ fn delete_held_objects(kubectl: &Kubectl, expected: usize) -> Result<()> {
 }
 
 #[test]
-fn the_ingress_flag_leaves_another_traefik_alone() -> Result<()> {
+fn ingress_controller_flag_does_not_overwrite_another_traefik_installation() -> Result<()> {
     let mut cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
     let class = "apiVersion: networking.k8s.io/v1\nkind: IngressClass\nmetadata: {name: traefik}\nspec: {controller: traefik.io/ingress-controller}";

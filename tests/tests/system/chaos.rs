@@ -30,8 +30,8 @@ fn chaos(flags: &[&str]) -> Result<()> {
     contains(&printed, "linearizable   holds")
 }
 
-/// This is the short form of the training in `packaging/training.sh`. The servers must exit by themselves, because a server that is killed
-/// writes no profile.
+/// Checks that the benchmarks' servers exit by themselves, because a server that is killed writes no profile. This is the short form of the
+/// training in `packaging/training.sh`.
 #[test]
 fn benchmark_servers_exit_by_themselves() -> Result<()> {
     for load in [
@@ -109,7 +109,8 @@ fn guarantees_of_whole_masters_hold_under_faults() -> Result<()> {
     ])
 }
 
-/// How long writes stall depends on the machine, and is checked only by the long form.
+/// Checks that killing leaders loses no write, and that time never goes backwards. How long writes stall depends on the machine, and is
+/// checked only by the long form.
 #[test]
 fn killing_leaders_loses_no_write_and_time_never_goes_backwards() -> Result<()> {
     let flags = ["--level=store", "--runs=2", "--write-limit=0"];

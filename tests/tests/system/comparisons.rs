@@ -18,7 +18,8 @@ fn compare(subject: &str) -> Result<()> {
     Ok(())
 }
 
-/// The long part records the controllers' scenarios by itself, all in one run.
+/// Runs the comparison script for `subject` against Xebec's control plane. It never records the controllers' scenarios, which the long
+/// tests record separately, all in one run.
 fn compare_control_plane(subject: &str, flags: &[&str]) -> Result<()> {
     ensure_root_in_sandbox()?;
     let script = format!("tests/tests/system/comparisons/compare_{subject}.py");
@@ -34,26 +35,26 @@ fn compare_control_plane(subject: &str, flags: &[&str]) -> Result<()> {
 }
 
 #[test]
-fn sequences_of_requests_get_the_responses_of_kube_apiserver() -> Result<()> {
+fn request_sequences_get_the_same_responses_as_from_kube_apiserver() -> Result<()> {
     compare_control_plane("api", &[])
 }
 
 #[test]
-fn controllers_and_scheduler_reach_the_states_of_upstream() -> Result<()> {
+fn controllers_and_scheduler_reach_the_same_states_as_upstream() -> Result<()> {
     compare_control_plane("controllers", &["--gate=1"])
 }
 
 #[test]
-fn a_new_leader_reaches_the_states_of_upstream() -> Result<()> {
+fn controllers_reach_the_same_states_as_upstream_after_a_leader_change() -> Result<()> {
     compare_control_plane("controllers", &["--gate=3"])
 }
 
 #[test]
-fn tls_peers_get_the_verdicts_of_go() -> Result<()> {
+fn tls_peers_are_accepted_or_rejected_as_by_go() -> Result<()> {
     compare("tls")
 }
 
 #[test]
-fn dns_queries_get_the_responses_of_coredns() -> Result<()> {
+fn dns_queries_get_the_same_responses_as_from_coredns() -> Result<()> {
     compare("dns")
 }

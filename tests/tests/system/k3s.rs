@@ -134,7 +134,7 @@ fn two_servers_start_from_k3s_flags_and_variables() -> Result<()> {
 }
 
 #[test]
-fn a_configuration_with_drop_in_files_starts() -> Result<()> {
+fn k3s_configuration_with_drop_in_files_starts_a_master() -> Result<()> {
     let files = [
         (
             "config.yaml",
@@ -203,7 +203,7 @@ plugins:
 ";
 
 #[test]
-fn a_hardened_configuration_takes_effect() -> Result<()> {
+fn hardened_k3s_configuration_takes_effect() -> Result<()> {
     let master = Folder::new(&[("config.yaml", HARDENED), ("psa.yaml", ADMISSION)])?
         .start("k3s server -c config.yaml")?;
     eventually("Pod Security is enforced", WAIT_TIMEOUT, || {

@@ -26,7 +26,7 @@ const K3S: [(&str, &str); 10] = [
 ];
 
 #[test]
-fn the_plan_has_every_setting_and_file_of_k3s_and_no_secret() -> Result<()> {
+fn migration_plan_has_every_setting_and_file_of_k3s_and_shows_no_secret() -> Result<()> {
     ensure_root_in_sandbox()?;
     let here = tempfile::tempdir()?;
     for (name, text) in K3S {

@@ -78,8 +78,8 @@ impl Packages {
     }
 }
 
-/// This is the short form of the packaging test, for the gate. The installer downloads from loopback, and the package manager only records
-/// what it is given.
+/// Checks that the packages are intact, and that the installer accepts only intact ones. This is the short form of the packaging test, for
+/// the gate. The installer downloads from loopback, and the package manager only records what it is given.
 #[test]
 fn packages_are_intact_and_the_installer_accepts_only_intact_ones() -> Result<()> {
     let scratch = tempfile::tempdir()?;

@@ -104,7 +104,7 @@ impl Home {
     }
 }
 
-/// `xebec run` with a command that succeeds when its input is closed.
+/// A running `xebec run`, whose command succeeds when its input is closed.
 struct Run {
     child: Child,
     kubectl: Kubectl,

@@ -96,7 +96,7 @@ impl Workstation {
 }
 
 #[test]
-fn every_command_finds_the_cluster_by_one_rule() -> Result<()> {
+fn every_command_finds_its_kubeconfig_by_the_same_rule() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let (master, laptop) = (
         Workstation::with_master(cluster.data_dir())?,

@@ -5,7 +5,7 @@ use crate::store::report::{row, table};
 
 const SECONDS_A_DAY: usize = 86_400;
 
-/// One kind of write, or an idle second.
+/// One item of a day's cost: a kind of write or an idle second, with its daily count and its CPU and disk cost each time.
 #[derive(Debug, PartialEq)]
 struct Share {
     name: String,

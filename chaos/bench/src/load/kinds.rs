@@ -14,7 +14,7 @@ pub struct Kind {
     pub plural: &'static str,
     pub has_status_subresource: bool,
     pub spec: fn(usize) -> Value,
-    /// Returns the whole status. Its times differ in each call.
+    /// A function that builds the whole status of the object with the given number. Its timestamps differ in each call.
     pub status: fn(usize) -> Value,
 }
 
@@ -103,7 +103,7 @@ pub const DATABASE: Kind = Kind {
     },
 };
 
-/// The Prometheus of its operator.
+/// The Prometheus Operator's custom resource `Prometheus`.
 pub const PROMETHEUS: Kind = Kind {
     group: "monitoring.coreos.com",
     version: "v1",

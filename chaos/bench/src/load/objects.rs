@@ -13,7 +13,7 @@ use testbed::Random;
 use super::{NAMESPACE, Session};
 use crate::messages::{Event, EventSource, LeaseSpec, Object, ObjectMeta, ObjectReference, Time};
 
-/// Ten operators that renew every two seconds.
+/// The number of Lease renewals in a day, by ten operators that each renew every two seconds.
 pub const RENEWALS_A_DAY: usize = 432_000;
 
 /// Returns the path of a collection of the core group in the load's namespace.
@@ -39,7 +39,7 @@ pub fn hash(number: usize, part: usize) -> String {
     )
 }
 
-/// Returns a pod as a usual chart has it. No scheduler takes it.
+/// Builds a pod like those of a typical Helm chart. No scheduler schedules it.
 pub fn pod(name: &str, app: usize) -> Value {
     let env: Value = (0..12)
         .map(|at| json!({"name": format!("OPTION_{at}"), "value": hash(app, at)[..20]}))

@@ -24,13 +24,14 @@ use crate::measure::timed;
 use crate::{Connection, Kubeconfig, cpu};
 
 pub const NAMESPACE: &str = "load";
-/// The most requests that are under way at once.
+/// The maximum number of concurrent requests.
 const CLIENTS: usize = 8;
-/// Servers limit the streams of a connection.
+/// The number of informers that share a connection, because servers limit the streams of a connection.
 const INFORMERS_PER_CONNECTION: usize = 50;
 /// A step is over when no informer has had an event for this long.
 const QUIET: Duration = Duration::from_millis(200);
-/// Servers close a connection that has had no stream for a while, so each one holds this watch, in which nothing happens.
+/// The path of a watch that gets no events. Each connection holds one open, because servers close a connection that has had no stream for a
+/// while.
 const KEEP_ALIVE: &str =
     "/api/v1/namespaces/default/limitranges?watch=true&resourceVersion=0&timeoutSeconds=36000";
 const WAIT_LIMIT: Duration = Duration::from_secs(300);
@@ -143,7 +144,7 @@ impl Session {
         cpu::at_rest(&self.pids).await
     }
 
-    /// Does the work for each number below `count`, as fast as the clients can.
+    /// Runs `work` for each number below `count`, as fast as the clients can.
     pub async fn each(&self, count: usize, work: impl AsyncFn(usize) -> Result<()>) -> Result<()> {
         self.paced(count, f64::INFINITY, work).await
     }

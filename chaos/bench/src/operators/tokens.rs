@@ -1,4 +1,4 @@
-//! What a scrape through an authorizing proxy asks of the API server: a token, its review, and access reviews.
+//! Benchmarks the requests that a metrics scrape through an authorizing proxy causes: a TokenRequest, a TokenReview and access reviews.
 
 use anyhow::{Result, ensure};
 use hyper::Method;
@@ -14,7 +14,7 @@ struct TokenRequestSpec {
     expiration_seconds: i64,
 }
 
-/// The status of a TokenRequest, and the spec of a TokenReview.
+/// A protobuf message that holds only a token. It serves as the status of a TokenRequest and as the spec of a TokenReview.
 #[derive(Message)]
 struct Token {
     #[prost(string, tag = "1")]

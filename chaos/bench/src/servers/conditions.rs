@@ -20,14 +20,15 @@ const FIRST_CHANGE: &str =
     "/apis/history.xebec.io/v1/namespaces/journal/changes?resource=configmaps&name=first";
 const MAP_COUNT: usize = 500;
 const WORKERS: usize = 50;
-/// The number of changes between two looks at the journal.
+/// The number of changes that are written between two checks of whether the server's change journal is full.
 const BATCH: usize = 4000;
 const MOST_BATCHES: usize = 250;
-/// Events are in no journal.
+/// The path of the Events that test writes use, because no change journal records Events.
 const EVENTS: &str = "/api/v1/namespaces/default/events";
 const WARM_UP_VALUE_BYTES: usize = 200_000;
 
-/// Records changes until the journal drops the first one. They are small, so that it has as many entries as it can hold.
+/// Writes changes until the server's change journal is full and drops the first one. The changes are small, so that the journal has as many
+/// entries as it can hold.
 pub async fn fill_journal(to: &Connection) -> Result<()> {
     let named = |name: &str| Bytes::from(json!({"metadata": {"name": name}}).to_string());
     to.post("/api/v1/namespaces", named("journal")).await?;
@@ -67,7 +68,7 @@ pub async fn fill_journal(to: &Connection) -> Result<()> {
     )
 }
 
-/// Returns `None` if the server has no journal.
+/// Returns whether the server's change journal still holds the first change, or `None` if the server has no journal.
 async fn has_first_change(from: &Connection) -> Result<Option<bool>> {
     let response = from
         .send(Method::GET, FIRST_CHANGE, "", Bytes::new())
@@ -91,7 +92,7 @@ async fn has_first_change(from: &Connection) -> Result<Option<bool>> {
     ))
 }
 
-/// Writes values that no compression or delta makes much smaller.
+/// Warms up the server by writing `megabytes` of values that neither compression nor delta encoding makes much smaller.
 pub async fn warm_up(to: &Connection, megabytes: usize) -> Result<()> {
     let mut random = Random::new(0);
     let values = (0..megabytes * 1_000_000 / WARM_UP_VALUE_BYTES).map(|_| {
@@ -102,7 +103,8 @@ pub async fn warm_up(to: &Connection, megabytes: usize) -> Result<()> {
     rewrite_event(to, values).await.map(drop)
 }
 
-/// Fails unless writes wait for the delay. A static binary and a Go program never call the library that causes it.
+/// Fails unless the server's writes take at least the injected disk `delay`. A static binary and a Go program never call the library that
+/// injects the delay.
 pub async fn verify_slow_disk(to: &Connection, delay: Duration) -> Result<()> {
     let fastest = rewrite_event(to, (0..20).map(|number| number.to_string())).await?;
     ensure!(

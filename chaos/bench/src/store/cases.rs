@@ -32,7 +32,7 @@ pub enum Kind {
     Range,
     /// Reads a key, then puts it if it is unchanged: two requests, counted as one operation.
     ReadModifyWrite,
-    /// Puts that 100 watchers see; counts events.
+    /// Puts that 100 watchers receive. The case counts the delivered events.
     Watch,
     /// Puts at a fixed rate, to measure latency.
     OpenLoop,

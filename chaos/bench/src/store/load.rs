@@ -16,7 +16,7 @@ use crate::cpu;
 /// The measurements of one round.
 #[derive(Clone, Debug)]
 pub struct Sample {
-    /// Operations, or whatever the case counts.
+    /// The number of operations in the round, or of the other unit that the case counts, such as watch events.
     pub count: u64,
     pub elapsed: Duration,
     /// The CPU time of the server's processes, or `None` if they run on another machine.
@@ -59,7 +59,8 @@ pub struct Pace {
     pub rate: Option<f64>,
 }
 
-/// Runs `operation(wire, n)` by `workers` that share the connections; n counts the round's operations.
+/// Runs `operation(wire, n)` on `workers` concurrent workers that share the connections, and measures the round. `n` counts the round's
+/// operations.
 pub async fn run<F, Fut>(
     server: &Server,
     wires: &[Wire],

@@ -30,7 +30,7 @@ const FIRST_WINDOW: i64 = 65_535;
 const FRAME_BYTES: usize = 16_384;
 const READ_BYTES: usize = 256 * 1024;
 
-/// Types of frames.
+/// The HTTP/2 frame types.
 mod kind {
     pub const DATA: u8 = 0;
     pub const HEADERS: u8 = 1;
@@ -41,7 +41,7 @@ mod kind {
     pub const WINDOW_UPDATE: u8 = 8;
 }
 
-/// Flags of frames.
+/// The HTTP/2 frame flags.
 mod flag {
     pub const END_STREAM: u8 = 1;
     pub const ACK: u8 = 1;

@@ -29,7 +29,7 @@ const MANAGED_BY: &str = "helmcharts.cattle.io/managed-by";
 const UNMANAGED: &str = "helmcharts.helm.cattle.io/unmanaged";
 const MANAGER: &str = "xebec";
 const TRUSTED_NAMESPACE: &str = "kube-system";
-/// The fields that describe the Job in which k3s runs Helm.
+/// The fields of a HelmChart that describe the Job in which k3s runs Helm.
 const JOB_FIELDS: [&str; 4] = [
     "jobImage",
     "backOffLimit",
@@ -299,8 +299,8 @@ impl<'a> Charts<'a> {
         }
     }
 
-    /// Ends an operation that was interrupted, chooses the next one, and keeps an upgrade from deleting data that the chart no longer
-    /// renders. `has_begun` says that the last operation was this controller's.
+    /// Ends an interrupted Helm operation, chooses the next one, and keeps an upgrade from deleting data that the chart no longer renders.
+    /// `has_begun` is true if this controller started the last operation.
     async fn prepare(
         &self,
         release: &Release,

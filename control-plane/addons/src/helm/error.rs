@@ -1,4 +1,4 @@
-//! Why a HelmChart is not in effect.
+//! The errors that keep a HelmChart from being installed or upgraded as specified.
 
 use api_machinery::Status;
 

@@ -16,7 +16,7 @@ use crate::manifest::digest;
 use crate::objects::{Api, ObjectId};
 
 const API_VERSION: &str = "admissionregistration.k8s.io/v1";
-/// A kind with its plural.
+/// The name of a kind and its plural resource name.
 type Kind = (&'static str, &'static str);
 const POLICIES: Kind = ("ValidatingAdmissionPolicy", "validatingadmissionpolicies");
 const BINDINGS: Kind = (
@@ -175,7 +175,7 @@ fn collection((_, plural): Kind) -> String {
     format!("/apis/{API_VERSION}/{plural}")
 }
 
-/// Whether `live` is `wanted` with further fields, such as defaults.
+/// Returns whether `live` contains all of `wanted`. It may have further fields, such as defaults.
 fn contains(live: &Value, wanted: &Value) -> bool {
     match wanted {
         Value::Object(fields) => fields

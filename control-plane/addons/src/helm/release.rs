@@ -24,7 +24,7 @@ pub const RESOURCE_POLICY: &str = "helm.sh/resource-policy";
 const MAX_REVISIONS: usize = 1000;
 const PAGE: usize = 10;
 
-/// Where the release of a HelmChart is stored.
+/// The identity of a HelmChart's release: its name, its namespace and Helm's storage driver.
 pub struct Release {
     pub name: String,
     pub namespace: String,
@@ -67,7 +67,7 @@ impl Release {
         )
     }
 
-    /// The newest revision that a later one has not replaced.
+    /// Returns the release's newest revision that is neither superseded nor uninstalled.
     pub async fn current(&self, api: &Api) -> Result<Option<Revision>, ChartError> {
         self.newest(api, "status notin (superseded,uninstalled)")
             .await

@@ -38,7 +38,7 @@ impl ReinvocationContext {
         self.is_reinvocation
     }
 
-    /// Begins the second round, if one is wanted. There is no third.
+    /// Starts the second round of mutating admission if a reinvocation is needed, and returns whether it is. There is no third round.
     pub fn begin_reinvocation(&mut self) -> bool {
         let begins = self.wanted && !self.is_reinvocation;
         self.is_reinvocation |= begins;
@@ -92,8 +92,8 @@ mod tests {
 
     const PLUGIN: &str = "webhooks";
 
-    /// Runs a first round in which webhooks `a` and `b` want to be asked again and some change the object; checks who is
-    /// called in the second round.
+    /// Runs a first round in which the webhooks `a` and `b` ask for reinvocation and those in `changes` mutate the object. Asserts that the
+    /// second round calls the webhooks in `expect`.
     fn check(changes: &[&str], between: Value, expect: &[&str]) {
         let mut reinvocation = ReinvocationContext::default();
         let object = json!(1);

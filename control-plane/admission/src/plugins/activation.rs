@@ -97,7 +97,7 @@ impl<'w> ActivationSource<'w> {
     }
 }
 
-/// `request`: an AdmissionReview's request without its objects.
+/// Builds the CEL variable `request`, which is an AdmissionReview's request without its objects.
 fn request(write: &Attributes, mapping: &ResourceMapping) -> Value {
     let kind = |kind: &GroupVersionKind| json!({"group": &*kind.group, "version": &*kind.version, "kind": &*kind.kind});
     let resource = |group: &str, version: &str, resource: &str| json!({"group": group, "version": version, "resource": resource});

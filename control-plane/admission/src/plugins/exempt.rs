@@ -1,5 +1,6 @@
-//! The writes that are exempt from webhooks and policies. Reviews are exempt from all. The stored ones also do not see the writes that
-//! configure them, nor those that the control plane needs to keep running so that a bad configuration can be corrected.
+//! Decides which writes are exempt from webhooks and policies. Reviews are exempt from all of them. Webhooks and policies that are stored
+//! in the API also skip the writes that configure them, and the writes that the control plane needs to keep running, so that a bad
+//! configuration can be corrected.
 
 use features::Gate;
 use validation::is_review;
@@ -82,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn reviews_are_exempt_from_policies_and_by_a_gate_from_webhooks() {
+    fn reviews_skip_policies_and_also_webhooks_if_the_feature_gate_is_on() {
         let review = Attributes {
             group: "authentication.k8s.io".into(),
             resource: "tokenreviews".into(),

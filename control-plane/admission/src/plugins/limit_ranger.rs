@@ -95,7 +95,7 @@ impl Admission for LimitRanger {
     }
 }
 
-/// `default` and `defaultRequest` of the range's container limits; what is not given follows from `max` and `min`.
+/// Returns the `default` and `defaultRequest` of a LimitRange's container limits. Missing values are derived from `max` and `min`.
 fn defaults(
     range: &Value,
 ) -> (
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hundred_containers_get_their_defaults() {
+    fn limit_range_defaults_are_applied_to_a_pod_with_a_hundred_containers() {
         let amounts = json!({"cpu": "1", "memory": "1Gi", "ephemeral-storage": "10Gi", "example.com/gpu": "1"});
         let range = json!({"spec": {"limits": [{"type": "Container", "default": amounts}]}});
         let containers = list(100, |n| json!({"name": format!("c{n}")}));

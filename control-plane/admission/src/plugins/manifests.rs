@@ -24,14 +24,14 @@ use crate::metrics;
 const FIELD: &str = "staticManifestsDir";
 const WEBHOOK_CONFIGURATION: &str = "WebhookAdmissionConfiguration";
 
-/// A plugin that can read manifests.
+/// An admission plugin that can load webhooks or policies from static manifest files.
 pub(super) struct Plugin {
     pub name: &'static str,
     /// The kind of the plugin's configuration.
     configuration: &'static str,
-    /// The kinds that its manifests may hold.
+    /// The kinds that the plugin's manifest files may contain.
     kinds: &'static [&'static str],
-    /// The name of its health check.
+    /// The name of the plugin's health check.
     check: &'static str,
 }
 
@@ -140,7 +140,7 @@ pub(super) type Compiled<T> = Arc<[Arc<T>]>;
 /// The compiled form of a plugin's manifests.
 pub(super) struct StaticHooks<T> {
     manifests: Option<Manifests>,
-    /// The last result, with the objects that it was compiled from.
+    /// The last compilation result, with the objects that it was compiled from.
     compiled: Mutex<(Arc<Objects>, Compiled<T>)>,
 }
 

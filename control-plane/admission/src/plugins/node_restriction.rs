@@ -21,7 +21,7 @@ use super::forbid;
 use crate::interfaces::{Admission, Attributes, Operation};
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
-/// The public key of the machine that a Node belongs to.
+/// The Node annotation that holds the public key of the machine that the Node belongs to.
 const NODE_KEY: &str = "xebec.io/node-key";
 /// The labels in Kubernetes' own domains that a node may set on itself.
 const OWN_LABELS: [&str; 11] = [

@@ -63,9 +63,9 @@ pub(super) const ON_BY_DEFAULT: [&str; 24] = [
     "ValidatingAdmissionWebhook",
 ];
 
-/// Kubernetes' plugins that would change nothing beside the default ones.
+/// The Kubernetes admission plugins that would have no effect in addition to the default plugins.
 const REDUNDANT: [&str; 2] = ["AlwaysAdmit", "NamespaceExists"];
-/// Kubernetes' plugins that do not exist here. They may be disabled.
+/// The Kubernetes admission plugins that Xebec does not implement. Flags may still name them as disabled.
 const ABSENT: [&str; 5] = [
     "AlwaysDeny",
     "NamespaceAutoProvision",
@@ -103,7 +103,8 @@ pub struct AdmissionOptions {
     manifests: BTreeMap<&'static str, Manifests>,
 }
 
-/// Masters of different versions compare this form. It leaves out the manifests, which change while a master runs.
+/// Formats the options in the form that masters of different versions compare. It leaves out the manifests, which change while a master
+/// runs.
 impl fmt::Debug for AdmissionOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("AdmissionOptions")
@@ -164,7 +165,7 @@ impl AdmissionOptions {
         (!self.manifests.is_empty()).then(|| hashes.collect())
     }
 
-    /// Reloads manifests when they change, and reports what fails. Returns only if there are none.
+    /// Reloads the static manifests when they change, and reports failures to `health`. Returns only if no manifests are configured.
     pub async fn maintain(&self, health: &Health) {
         let all = Vec::from_iter(self.manifests.values().map(|one| one.maintain(health)));
         join_all(all).await;

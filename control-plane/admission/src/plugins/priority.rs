@@ -29,7 +29,7 @@ impl Priority {
             .min_by_key(|c| c.number(&["value"]))
     }
 
-    /// Name, value and preemption policy for a pod that names `class`.
+    /// Returns the priority class name, the priority value and the preemption policy for a pod that names `class`.
     async fn resolve(
         &self,
         attributes: &Attributes,

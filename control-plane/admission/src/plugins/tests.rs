@@ -1,4 +1,4 @@
-//! Every plugin as a table: an object in, the changed object or the rejection out.
+//! Table tests of the admission plugins: each gives an object, and expects the mutated object or a rejection.
 
 mod mountable_secrets;
 mod nodes;

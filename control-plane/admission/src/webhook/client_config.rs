@@ -1,4 +1,4 @@
-//! Where a webhook is, as its `clientConfig` says: a URL, or a Service with port and path.
+//! Parses a webhook's `clientConfig`, which gives its address as a URL, or as a Service with port and path.
 
 use api_machinery::ObjectExt;
 use base64::Engine;

@@ -11,7 +11,8 @@ use http_body_util::Full;
 use hyper_util::client::legacy::Client;
 use parking_lot::Mutex;
 
-/// The number of pools at which all are dropped, and with them those of endpoints that are gone.
+/// The maximum number of connection pools. When it is reached, all pools are dropped, which also frees those of endpoints that no longer
+/// exist.
 const POOLS_LIMIT: usize = 256;
 
 pub(super) type HttpClient = Client<Connector, Full<Bytes>>;

@@ -29,7 +29,7 @@ async fn post(servers: &WebhookServers, config: &Value) -> Result<Value, String>
 }
 
 #[tokio::test]
-async fn connections_are_kept_and_shared() {
+async fn webhook_connections_are_reused_and_shared() {
     let (server, servers) = (HookServer::start(|_| allowed()).await, servers());
     let config = server.client_config();
     let kept = servers.at(&config);
@@ -173,7 +173,7 @@ async fn redirects_resend_the_review_and_are_limited_in_number() {
 }
 
 #[tokio::test]
-async fn a_url_is_reached_through_the_proxy() {
+async fn webhook_url_is_reached_through_the_https_proxy() {
     let server = HookServer::start(|_| allowed()).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let servers = behind(ProxySettings {
@@ -213,7 +213,7 @@ async fn a_url_is_reached_through_the_proxy() {
 }
 
 #[tokio::test]
-async fn errors_name_their_cause() {
+async fn webhook_call_errors_name_their_cause() {
     let none = post(&servers(), &json!({})).await.expect_err("no URL");
     assert_eq!(
         none,

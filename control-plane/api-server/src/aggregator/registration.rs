@@ -16,7 +16,7 @@ use crate::registry::crd::Crds;
 
 /// The label that marks an APIService as managed automatically for a CRD.
 const AUTOMANAGED: (&str, &str) = ("kube-aggregator.kubernetes.io/automanaged", "true");
-/// Upstream's: behind the built-in groups.
+/// The group priority of the APIServices for CRDs. As upstream, it sorts them after the built-in groups.
 const GROUP_PRIORITY: i64 = 1000;
 const VERSION_PRIORITY: i64 = 100;
 

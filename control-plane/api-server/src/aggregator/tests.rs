@@ -262,7 +262,7 @@ async fn no_response_ends_a_watch(cluster: &Cluster) {
     }
 }
 
-/// Waits until the metrics of nodes have a field: `kind` from this server, `path` from the other one.
+/// Waits until the node metrics response has `field`. This server's response has `kind`, and the aggregated server's has `path`.
 async fn until_metrics_have(cluster: &Cluster, field: &str) {
     const METRICS: &str = "/apis/metrics.k8s.io/v1beta1/nodes";
     let received = async {

@@ -24,7 +24,7 @@ use super::{AuditConfig, AuditError, ERRORS, EVENTS};
 const QUEUE_LIMIT: usize = 10_000;
 /// The maximum total size of the lines that wait to be written. One line may hold a whole list.
 const QUEUE_BYTES_LIMIT: usize = 64 << 20;
-/// Bytes that are written at once.
+/// The number of bytes of audit lines that are written to the file in one batch.
 const BATCH_BYTES: usize = 1 << 20;
 /// How long lines are batched after a write, because waking the thread for each line costs more than writing it.
 const BATCH_WAIT: Duration = Duration::from_millis(5);

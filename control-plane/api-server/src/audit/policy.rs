@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn the_standard_policy_records_changes() {
+    fn default_audit_policy_records_writes() {
         let policy = Policy::standard();
         let node = ["system:nodes"];
         let check = |groups: &[&str], method, url, expect| {

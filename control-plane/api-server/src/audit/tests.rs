@@ -102,7 +102,7 @@ async fn audit_events_have_the_same_shape_as_upstream() {
 }
 
 #[tokio::test]
-async fn protobuf_responses_are_logged_like_others() {
+async fn protobuf_responses_are_audited_like_json_responses() {
     for (level, is_whole) in [("Metadata", false), ("RequestResponse", true)] {
         let directory = tempfile::tempdir().expect("directory");
         let rules = format!("[{{level: {level}, omitStages: [RequestReceived]}}]");

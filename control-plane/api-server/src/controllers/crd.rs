@@ -74,7 +74,7 @@ impl CrdController {
         }
     }
 
-    /// Brings the snapshot up to date.
+    /// Updates the registry's snapshot to reflect the current CRDs.
     pub async fn sync(&mut self) {
         let mut changes = Changes::new();
         let mut revision = 0;

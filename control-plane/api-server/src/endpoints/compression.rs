@@ -1,4 +1,4 @@
-//! gzip for large responses and for watches that begin with a list, where the client takes it.
+//! Compresses large responses, and watches that begin with a list, with gzip if the client accepts it.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/handlers/responsewriters/writers.go`.
 

@@ -284,7 +284,7 @@ fn package<'a>(stated: &Expected<'a>) -> Option<&'a str> {
     }
 }
 
-/// Where upstream registers the kinds of a package; its messages name the place.
+/// Returns the location at which upstream registers the kinds of a Go package. Upstream's error messages name that location.
 fn scheme(package: &str) -> &'static str {
     match package {
         "apiextensions" => "k8s.io/apiextensions-apiserver/pkg/apiserver/apiserver.go:55",

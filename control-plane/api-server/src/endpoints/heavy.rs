@@ -99,7 +99,7 @@ impl HeavyWork {
         }
     }
 
-    /// Requests that wait for a seat.
+    /// Returns the number of requests that are queued for the heavy work pool.
     pub fn waiting(&self) -> usize {
         self.seats.waiting()
     }

@@ -31,7 +31,7 @@ pub(crate) struct Request {
     /// The IP address of the connection's peer, or `None` for in-process callers.
     pub remote: Option<IpAddr>,
     pub connection: Option<ConnectionGuard>,
-    /// The user, where the caller is in the process or was authenticated before.
+    /// The request's user, if the caller is in this process or was already authenticated.
     pub user: Option<Arc<UserInfo>>,
     pub fence: Option<Bytes>,
     pub upgrade: Option<OnUpgrade>,

@@ -23,9 +23,9 @@ pub(crate) enum Format {
 pub(crate) enum Shape {
     #[default]
     Object,
-    /// `meta.k8s.io` Table of this version.
+    /// A `Table` of this version of `meta.k8s.io`.
     Table(&'static str),
-    /// `meta.k8s.io` PartialObjectMetadata (or its list) of this version.
+    /// A `PartialObjectMetadata`, or a list of them, of this version of `meta.k8s.io`.
     Metadata(&'static str),
     /// Aggregated discovery of this version.
     Discovery(&'static str),

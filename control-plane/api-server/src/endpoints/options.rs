@@ -27,7 +27,7 @@ pub(crate) enum VersionMatch {
     NotOlderThan,
 }
 
-/// All parameters that any verb knows.
+/// The parsed query parameters of a request, for all verbs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Query {
     pub label_selector: String,
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_of_repeated_parameters_counts() {
+    fn first_value_of_a_repeated_query_parameter_wins() {
         let query =
             Query::parse("fieldSelector=metadata.name%3Da&fieldSelector=&dryRun=All&dryRun=x")
                 .expect("parses");

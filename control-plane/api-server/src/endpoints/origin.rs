@@ -1,4 +1,4 @@
-//! Where a request comes from, beside its user.
+//! The origin of a request apart from its user: the peer's address, the impersonating user, and whether it is an undo.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub struct Origin {
     pub undo: Option<Arc<Undo>>,
 }
 
-/// Marks a write that undoes a change, and holds what no client can set. It never comes from the network.
+/// Marks a write as the undo of an earlier change, and holds settings that no client can set. It never comes from the network.
 #[derive(Clone, Debug, Default)]
 pub struct Undo {
     /// The revision of the change that is undone.

@@ -1,7 +1,7 @@
-//! From cached bytes to the form that a client accepts.
+//! Renders cached objects in the form that a client accepts.
 //!
-//! JSON of the stored version is passed on as it is; everything else (another version, protobuf, YAML, Table, metadata alone)
-//! is made here, on demand.
+//! JSON in the storage version is passed on unchanged. Every other form (another version, protobuf, YAML, Table, only metadata) is built
+//! here, on demand.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/handlers/response.go`.
 
@@ -132,7 +132,7 @@ pub(crate) fn untyped(mut object: Value) -> Value {
     object
 }
 
-/// A value that a watch sends, in protobuf form.
+/// Encodes the object of a watch event as protobuf.
 pub(crate) fn encoded(value: &Value) -> Result<ProtobufObject, Status> {
     protobuf::encode(value)
 }

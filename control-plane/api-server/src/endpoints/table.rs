@@ -39,7 +39,7 @@ impl Columns {
     }
 }
 
-/// An object, as it is stored and as it is served.
+/// The input of one Table row: an object in both its stored and its served version.
 pub(crate) struct Row {
     pub stored: Value,
     pub served: Value,

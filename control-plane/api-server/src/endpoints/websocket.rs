@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_event_is_a_message_of_its_own() {
+    fn every_watch_event_is_sent_as_a_separate_websocket_message() {
         let check = |messages: Messages, piece: &'static [u8], expect: &[Message]| {
             assert_eq!(messages.of(Bytes::from_static(piece)), expect);
         };

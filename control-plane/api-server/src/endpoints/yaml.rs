@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exceeded_limit_is_described_in_words() {
+    fn exceeded_yaml_parser_limit_has_a_readable_message() {
         let deep = format!("a: {}{}", "[".repeat(70), "]".repeat(70));
         // Without optimization, the parser needs much stack for each level.
         let thread = std::thread::Builder::new().stack_size(32 << 20);
@@ -320,7 +320,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(2000))]
 
         #[test]
-        fn both_parsers_read_json_alike(text in json_text()) {
+        fn yaml_and_json_parsers_give_the_same_value_for_json_text(text in json_text()) {
             if let Some(value) = parse_as_json(&text) {
                 prop_assert_eq!(parse_as_yaml(&text).ok(), Some((value, None)));
             }

@@ -1,4 +1,4 @@
-//! From the authorizer's decision to upstream's 403.
+//! Authorizes requests, and converts a denial into upstream's 403 response.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/filters/authorization.go`.
 

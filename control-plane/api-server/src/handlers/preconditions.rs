@@ -1,4 +1,4 @@
-//! The uid and the resourceVersion that a write names must be those of the object that it changes.
+//! Checks a write's preconditions: the uid and the resourceVersion that it names must be those of the object that it changes.
 //!
 //! Upstream checks them at several stages, each with its own message, and clients match those messages.
 
@@ -15,7 +15,8 @@ pub(crate) enum Field {
     ResourceVersion,
 }
 
-/// Checks a field of a request's body before anything else sees the body. `current` is null if no object exists.
+/// Checks the uid or resourceVersion in a request's body against the current object, before any other processing of the body. `current` is
+/// null if no object exists.
 ///
 /// Upstream: `Preconditions.Check` in `staging/src/k8s.io/apiserver/pkg/storage/interfaces.go`.
 pub(crate) fn check_stored(
@@ -46,7 +47,7 @@ pub(crate) fn check_stored(
     Err(Status::conflict(&kind.group, &kind.plural, name, why))
 }
 
-/// Rejects another uid than the current one, in the name of the resource or subresource `plural`.
+/// Rejects an object whose uid differs from the current object's. The error names the resource or subresource `plural`.
 pub(crate) fn check_uid(
     resource: &Resource,
     plural: &str,

@@ -48,5 +48,5 @@ impl Default for ServiceRanges {
     }
 }
 
-/// Returns a document's current content.
+/// A function that returns the current content of a JSON document that the server serves at a fixed path.
 pub type Document = Box<dyn Fn() -> serde_json::Value + Send + Sync>;

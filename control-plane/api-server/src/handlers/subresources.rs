@@ -106,7 +106,7 @@ pub(crate) async fn run(
 #[cfg(test)]
 mod tests;
 
-/// Answers a binding or an eviction, which has left its pod in the state `pod`.
+/// Builds the response to a successful binding or eviction. `pod` is the pod's resulting state.
 fn created(cx: &Context, pod: &[u8]) -> Result<Response, Status> {
     let status = serde_json::json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
     render::value(

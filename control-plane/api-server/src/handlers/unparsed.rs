@@ -32,7 +32,8 @@ fn has_one_version(resource: &Resource, list: &[u8]) -> bool {
     })
 }
 
-/// Members of `spec` that a request cannot change, and that neither validation nor a built-in admission plugin reads for it.
+/// Returns the fields of `spec` that may stay unparsed: the request cannot change them, and neither validation nor a built-in admission
+/// plugin reads them for it.
 fn unread(cx: &Context, resource: &Resource) -> &'static [&'static str] {
     let action = match cx.info.subresource.as_str() {
         "" => cx.info.verb,

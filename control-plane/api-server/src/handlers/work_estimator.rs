@@ -31,7 +31,7 @@ const BYTES_PER_SEAT: usize = 100_000;
 /// The number of notified watches that cost a write one flow control seat. The watches share one encoding of the event.
 const WATCHES_PER_SEAT: usize = 100;
 
-/// The seats that a request needs; its priority level caps them.
+/// Returns the number of flow control seats that a request needs. Its priority level caps that number.
 pub(crate) fn seats(
     core: &Core,
     request: &RequestDigest<'_>,
@@ -68,7 +68,7 @@ pub(crate) fn seats(
     scanned.div_ceil(OBJECTS_PER_SEAT)
 }
 
-/// Whether a request belongs to the heavy work. `body_bytes` is the size of its body.
+/// Returns whether a request is costly enough to run on the heavy work pool. `body_bytes` is the size of its body.
 pub(crate) fn is_heavy(core: &Core, cx: &Context, body_bytes: usize) -> bool {
     let info = &cx.info;
     if core.aggregator.remote_for(info).is_some() {

@@ -1,4 +1,4 @@
-//! The API server as its extensions see it.
+//! Implements `Host`, the interface through which extensions use the API server.
 
 use std::sync::Arc;
 

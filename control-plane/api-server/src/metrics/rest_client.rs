@@ -1,4 +1,4 @@
-//! The requests of scheduler, controllers and the API server itself, as client-go would count them on the page of each.
+//! Counts the requests of the scheduler, the controllers and the API server itself, as client-go would on each component's metrics page.
 
 use std::time::Duration;
 

@@ -27,12 +27,13 @@ pub(crate) struct Resource {
     pub api_version: String,
     /// The conversion between this version and the storage version, or `None` if they are the same.
     pub conversion: Option<Conversion>,
-    /// The objects in this version (unless there is a `conversion`). None for kinds that are not stored.
+    /// The watch cache of the objects, which holds them in this version unless there is a `conversion`. `None` for kinds that are not
+    /// stored.
     pub cache: Option<Arc<KindCache>>,
     /// The view that fills the cache, if a webhook converts objects to this version.
     pub view: Option<Arc<View>>,
     pub strategy_options: &'static StrategyOptions,
-    /// The type in this version.
+    /// The type of the resource's objects in this version.
     pub types: Types,
     /// The type in the storage version, on which the kind's strategy works. `None` for custom resources.
     pub stored_type: Option<TypeId>,

@@ -139,7 +139,7 @@ impl Registry {
         self.revision.send_replace(revision);
     }
 
-    /// Notifies whenever CRDs were synced.
+    /// Returns a receiver that is notified whenever CRDs have been synced into the registry.
     pub fn changes(&self) -> watch::Receiver<Revision> {
         self.revision.subscribe()
     }

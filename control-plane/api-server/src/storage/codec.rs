@@ -11,7 +11,7 @@ pub(crate) fn encode(object: &Value) -> Result<Bytes, Status> {
     Ok(json.into_boxed_slice().into())
 }
 
-/// The inverse of [`encode`].
+/// Parses an object from the bytes that the store holds. It is the inverse of [`encode`].
 pub(crate) fn decode(stored: &[u8]) -> Result<Value, Status> {
     parse_stored(stored).ok_or_else(|| Status::internal_error("a stored object is not valid JSON"))
 }

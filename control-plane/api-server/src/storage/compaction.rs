@@ -19,8 +19,8 @@ const CLEARINGS: u32 = 10;
 /// upstream's 75 s.
 const HISTORY_CLEARINGS: usize = 3;
 
-/// Runs until `stop`. Several API servers may do so at once: compacting twice is harmless.
-/// `on_removed` gets the key prefixes of deleted CRDs when their caches are freed.
+/// Compacts the history periodically until `stop` is cancelled. Several API servers may do so at once, because compacting twice is
+/// harmless. `on_removed` gets the key prefixes of deleted CRDs when their caches are freed.
 pub(crate) async fn run(
     caches: Arc<Caches>,
     stop: CancellationToken,

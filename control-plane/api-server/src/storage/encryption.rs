@@ -28,7 +28,7 @@ pub use offline::decrypt_entries;
 pub const ENCRYPTION_KEY_FILE: &str = "encryption.key";
 
 const SECRETS_PREFIX: &str = "/registry/secrets/";
-/// Where the journal keeps earlier states of Secrets.
+/// The key prefix under which the change journal keeps earlier states of Secrets.
 pub const HISTORY_SECRETS_PREFIX: &str = "/xebec-history/secrets/";
 /// Key prefixes whose values are encrypted, as Kubernetes recommends at the least.
 const ENCRYPTED_PREFIXES: &[&str] = &[SECRETS_PREFIX, HISTORY_SECRETS_PREFIX];

@@ -20,7 +20,7 @@ const SHARED_FOR: Duration = Duration::from_secs(60);
 pub(crate) struct EventLeases(Mutex<Option<(i64, Instant)>>);
 
 impl EventLeases {
-    /// The lease for an Event that is written now.
+    /// Returns the lease to attach to an Event that is written now.
     pub async fn current(&self, store: &dyn Store) -> Result<i64, StoreError> {
         let mut shared = self.0.lock().await;
         if let Some((lease, since)) = *shared

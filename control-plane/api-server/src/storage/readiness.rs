@@ -18,7 +18,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(200);
 
-/// The check that fails while a master has no quorum.
+/// Returns the health check that fails while this master has no quorum.
 pub fn quorum_check(health: &Health) -> Check {
     health.check(
         ETCD,

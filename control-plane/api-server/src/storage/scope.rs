@@ -23,7 +23,8 @@ pub(crate) struct Scope {
     namespace: String,
     keys: Keys,
     selection: Selection,
-    /// The members of `metadata` of which an update must change one to be seen. `None` means that every update is seen.
+    /// The fields of `metadata` that the scope watches: an update is reported only if it changes one of them. With `None`, every update is
+    /// reported.
     metadata: Option<&'static [&'static str]>,
     pub read_revision: ReadRevision,
 }
@@ -73,7 +74,7 @@ impl Scope {
         }
     }
 
-    /// All objects of a kind, without the updates that change none of these members of `metadata`.
+    /// Returns the scope of all objects of a kind, without the updates that change none of these `members` of `metadata`.
     pub fn of_metadata(members: &'static [&'static str]) -> Self {
         Self {
             metadata: Some(members),

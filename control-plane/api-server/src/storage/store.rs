@@ -57,7 +57,7 @@ impl KeyRange {
 #[derive(Clone, Debug, Default)]
 pub struct RangeResult {
     pub entries: Vec<Entry>,
-    /// More entries follow the limit.
+    /// Whether the range has more entries than the limit allowed to return.
     pub more: bool,
     /// Entries in the whole range at that revision, whatever the limit.
     pub count: u64,
@@ -146,15 +146,15 @@ pub enum StoreError {
     },
     #[error("required revision {0} is a future revision")]
     FutureRevision(Revision),
-    /// The fence no longer holds: another process leads.
+    /// The write's leadership fence no longer holds, because another process is the leader.
     #[error("the writer is no longer the leader")]
     Fenced,
     #[error("request is too large ({0} bytes)")]
     TooLarge(usize),
-    /// Refused before anything was written; may be tried again.
+    /// The request was rejected before anything was written, and can be retried.
     #[error("the store is unavailable: {0}")]
     Unavailable(String),
-    /// The write may or may not have happened.
+    /// The outcome is unknown: the write may or may not have been committed.
     #[error("the outcome of the write is unknown: {0}")]
     Unknown(String),
     #[error("the store is out of space: `xebec status` names the cause and the fix")]

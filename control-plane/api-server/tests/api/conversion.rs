@@ -261,7 +261,7 @@ async fn a_webhook_response_with_too_many_values_is_rejected() {
 }
 
 #[tokio::test]
-async fn a_request_ends_at_its_timeout() {
+async fn timeout_parameter_is_validated_and_ends_a_request_that_waits_for_conversion() {
     let (server, silent) = (start().await, HookServer::start(|_| Value::Null).await);
     define(&server, &crates(&silent)).await;
     let object =

@@ -446,7 +446,7 @@ async fn an_applied_null_is_rejected_unless_the_field_has_a_default() {
 }
 
 #[tokio::test]
-async fn a_scale_of_another_namespace_is_refused() {
+async fn scale_update_whose_body_names_another_namespace_is_rejected() {
     let server = start().await;
     define(&server, &gadgets()).await;
     let created = server
@@ -496,7 +496,7 @@ async fn a_watch_sees_the_deletion_of_a_deleted_crds_objects_before_it_ends() {
 }
 
 #[tokio::test]
-async fn updates_do_not_delay_the_deletion_of_a_crd_that_a_lost_server_began() {
+async fn crd_updates_do_not_delay_a_deletion_that_a_failed_server_started() {
     let server = start().await;
     define(&server, &gadgets()).await;
     let created = server.post(GADGETS, &gadget("a", json!({}))).await;

@@ -49,7 +49,7 @@ type State = BTreeMap<(String, String), Object>;
 type Event = (&'static str, String, String, u64);
 type Test = fn(&str) -> bool;
 
-/// Label selectors, and what they mean for the value of `x`.
+/// The label selectors under test, each with the predicate that it applies to the value of the label `x`.
 const LABEL_SELECTORS: [(&str, Test); 8] = [
     ("", |_| true),
     ("x=1", |x| x == "1"),

@@ -1,4 +1,5 @@
-//! Tests of what the API server does only in the newest version of Kubernetes, and of its stored objects after a lowering.
+//! Tests the behavior that the API server has only in the newest Kubernetes version, and how it serves stored objects after the version is
+//! lowered.
 
 use api_client::Verb;
 use api_server::{MemoryStore, Op, Store, Txn};
@@ -14,7 +15,7 @@ async fn start_at(version: KubernetesVersion, store: &MemoryStore) -> Server {
 }
 
 #[tokio::test]
-async fn only_an_unreadable_object_is_deleted_unsafely() {
+async fn unsafe_delete_is_allowed_only_for_an_unreadable_object() {
     let store = MemoryStore::default();
     let server = start_at(KubernetesVersion::NEWEST, &store).await;
     let key = "/registry/configmaps/default/broken";
@@ -84,7 +85,7 @@ async fn field_of_a_disabled_feature_is_dropped_without_an_error() {
 }
 
 #[tokio::test]
-async fn object_with_a_report_of_a_later_version_can_be_patched_strictly() {
+async fn object_with_a_status_from_a_later_kubernetes_version_can_be_patched_strictly() {
     const NODES: &str = "/apis/storage.k8s.io/v1/csinodes";
     let store = MemoryStore::default();
     let later = start_at(KubernetesVersion::V1_37, &store).await;
@@ -108,7 +109,7 @@ async fn get_with_an_invalid_resource_version_is_a_bad_request() {
 }
 
 #[tokio::test]
-async fn answers_to_delete_binding_and_eviction_have_a_resource_version() {
+async fn responses_to_delete_binding_and_eviction_have_a_resource_version() {
     const PODS: &str = "/api/v1/namespaces/default/pods";
     for (version, expected) in [
         (KubernetesVersion::V1_36, false),

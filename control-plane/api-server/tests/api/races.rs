@@ -12,7 +12,8 @@ const NAMESPACE: &str = "/api/v1/namespaces/default";
 const JSON: &str = "application/json";
 const APPLY: &str = "application/apply-patch+yaml";
 
-/// Among 400 random ports of 2,682, about 30 are taken already.
+/// Tests that a randomly chosen node port that is already allocated is replaced by another. Among 400 random ports of 2,682, about 30
+/// collide.
 #[tokio::test]
 async fn a_random_node_port_that_is_taken_is_replaced() {
     let server = &start().await;
@@ -34,7 +35,7 @@ async fn a_random_node_port_that_is_taken_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_that_create_on_update_at_once_all_succeed() {
+async fn concurrent_updates_that_create_the_same_object_all_succeed() {
     let server = std::sync::Arc::new(start().await);
     for index in 0..100 {
         let (verb, media_type) = [(Verb::Put, JSON), (Verb::Patch, APPLY)][index % 2];

@@ -1,4 +1,4 @@
-//! Which paths lead to a kind: for every kind of the table, in every version.
+//! Tests the URL paths at which each built-in kind is served, in every version.
 
 use api_client::Verb;
 use api_machinery::{Kind, KindTable};

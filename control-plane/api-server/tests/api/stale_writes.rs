@@ -1,4 +1,4 @@
-//! Writes to objects that are deleted, or are deleted by that write.
+//! Tests writes to objects that are already deleted, or that the write itself deletes.
 
 use api_client::Verb;
 use serde_json::{Value, json};

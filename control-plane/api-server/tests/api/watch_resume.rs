@@ -31,7 +31,7 @@ async fn watched(server: &Server, from: &str, meanwhile: impl Future<Output = ()
 }
 
 #[tokio::test]
-async fn large_writes_of_others_do_not_expire_a_watch() {
+async fn large_writes_to_other_objects_do_not_expire_a_watch() {
     let server = start().await;
     let create = async |name: &str| {
         let map = json!({"metadata": {"name": name, "labels": {"app": "web"}}});

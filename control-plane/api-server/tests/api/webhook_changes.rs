@@ -72,7 +72,7 @@ async fn a_webhook_is_reinvoked_if_its_reinvocation_policy_asks_for_it() {
 }
 
 #[tokio::test]
-async fn a_webhook_cannot_move_or_break_an_object() {
+async fn webhook_patch_that_changes_the_namespace_or_gives_an_invalid_object_is_rejected() {
     for (operation, code, part) in [
         (
             json!({"op": "replace", "path": "/metadata/namespace", "value": "kube-system"}),

@@ -39,7 +39,7 @@ struct Condition {
     path: String,
 }
 
-/// The flags that a configuration must agree with.
+/// The command-line flags that an AuthenticationConfiguration must be consistent with.
 #[derive(Clone, Debug, Default)]
 pub struct AuthenticationFlags {
     pub anonymous_auth: Option<bool>,

@@ -82,7 +82,7 @@ impl PolicyRule {
             && (self.resource_names.is_empty() || has(&self.resource_names, query.name))
     }
 
-    /// Whether all that `atom` (a rule of one verb, one resource, at most one name) allows is allowed by this rule.
+    /// Returns whether this rule allows everything that `atom` allows. `atom` is a rule with one verb, one resource and at most one name.
     fn covers(&self, atom: &Self) -> bool {
         let all = |mine: &[String], theirs: &[String]| {
             has(mine, "*") || theirs.iter().all(|v| has(mine, v))
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_match_requests() {
+    fn rbac_rules_match_the_requests_that_they_describe() {
         check(
             json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods", "*/scale"]}),
             &["get core pods", "get core pods x", "get core things/scale"],

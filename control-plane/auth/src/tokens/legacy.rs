@@ -68,7 +68,7 @@ impl LegacyToken<'_> {
     }
 }
 
-/// Records when tokens were last used, once it has a client.
+/// Records on their Secrets when legacy tokens were last used. It does nothing until it is given a client.
 #[derive(Default)]
 pub(super) struct UsageTracker {
     client: OnceLock<Client>,

@@ -1,4 +1,4 @@
-//! IP addresses and networks.
+//! The CEL functions for IP addresses and CIDR networks.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -86,7 +86,7 @@ pub(super) const ROWS: &[Row] = &[
 
 const TEST: &[&str] = &["ip.(): bool"];
 
-/// A network, with the address that it was written with.
+/// A CIDR network, together with the IP address as it was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cidr {
     pub(crate) address: IpAddr,

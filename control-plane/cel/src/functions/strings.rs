@@ -1,4 +1,4 @@
-//! Strings. Positions in them are counted in characters.
+//! The string functions of CEL. Positions in strings are counted in characters.
 
 use super::Row;
 use crate::cost::CostRule;

@@ -226,7 +226,7 @@ fn fixed<const COUNT: usize>(arguments: Box<[Node]>) -> Result<Box<[Node; COUNT]
     arguments.try_into().map_err(|_| Error::no_such_overload())
 }
 
-/// A list, or a constant where all its items are constants.
+/// Builds the program node for a list literal. It is a constant node if all its items are constants.
 fn list(items: Vec<(Node, bool)>) -> Node {
     let constant = |(node, optional): &(Node, bool)| match node {
         Node::Constant(value) if !optional => Some(value.clone()),

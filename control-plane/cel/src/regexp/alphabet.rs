@@ -12,7 +12,7 @@ use regex_syntax::hir::{Class, ClassUnicode, ClassUnicodeRange, Hir, HirKind, Re
 
 /// The first code points that take two, three and four bytes in UTF-8.
 const WIDTHS: [u32; 3] = [0x80, 0x800, 0x1_0000];
-/// The first character behind the surrogates.
+/// The first code point after the UTF-16 surrogate range.
 const AFTER_SURROGATES: u32 = 0xE000;
 /// The number of non-ASCII ranges that a class must have for shrinking the alphabet to be worthwhile.
 const MANY_RANGES: usize = 8;
@@ -22,10 +22,11 @@ const MAX_SETS: usize = 512;
 /// Characters beyond ASCII, as half-open ranges.
 type Set = Vec<(u32, u32)>;
 
-/// The stand-ins of all characters beyond ASCII.
+/// The reduced alphabet of one regular expression. It maps each non-ASCII character to a stand-in that represents all characters that the
+/// expression treats alike.
 #[derive(Debug)]
 pub(super) struct Alphabet {
-    /// The first character of each run, ascending, with the stand-in of the run.
+    /// The runs of consecutive characters that share a stand-in, each as its first code point and that stand-in, in ascending order.
     runs: Box<[(u32, char)]>,
 }
 
@@ -72,7 +73,7 @@ impl Alphabet {
         size_of_val(&*self.runs)
     }
 
-    /// The index of the run that holds a character beyond ASCII.
+    /// Returns the index of the run of characters that contains the non-ASCII code point `code`.
     fn run(&self, code: u32) -> usize {
         self.runs.partition_point(|(start, _)| *start <= code) - 1
     }
@@ -128,7 +129,7 @@ impl Alphabet {
     }
 }
 
-/// The index in [`WIDTHS`] of a character beyond ASCII.
+/// Returns the UTF-8 length class of a non-ASCII code point, as an index into [`WIDTHS`].
 fn width(code: u32) -> usize {
     WIDTHS.partition_point(|first| *first <= code) - 1
 }

@@ -95,7 +95,7 @@ proptest! {
     })]
 
     #[test]
-    fn a_smaller_alphabet_finds_the_same_matches(
+    fn reduced_regexp_alphabet_finds_the_same_matches(
         pattern in concat!(
             r"\\p\{Greek\}\?((\\p\{Greek\}|\\P\{Han\}|\\p\{Nd\}|\[\^é語\]|\[à-ω\]|\[\x{d7ff}-\x{e000}\]|\.|é|語|𐐀|a|\\b)",
             r"(\+|\*\?|\{2\}|\|)?){1,4}",

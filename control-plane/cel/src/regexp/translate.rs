@@ -7,7 +7,8 @@ use regex::escape;
 
 /// The maximum count of a repetition, as in Go.
 const MAX_REPEAT: u32 = 1000;
-/// Steps that parsing takes for each byte, and for a class of Unicode such as `\pL`, which has hundreds of ranges.
+/// The steps charged for parsing each byte of a pattern. The next constant is the charge for a Unicode class such as `\pL`, which has
+/// hundreds of ranges.
 const STEPS_PER_BYTE: usize = 16;
 const STEPS_PER_NAMED_CLASS: usize = 20_000;
 /// The steps charged for case-folding a class that may contain all of Unicode. Case-insensitive matching looks up every character of a
@@ -401,7 +402,7 @@ fn character(code: u32) -> String {
     format!("\\x{{{code:x}}}")
 }
 
-/// The character that [`character`] wrote.
+/// Parses a literal that [`character`] wrote, and returns its code point.
 fn code(text: &str) -> Option<u32> {
     u32::from_str_radix(text.strip_prefix("\\x{")?.strip_suffix('}')?, 16).ok()
 }

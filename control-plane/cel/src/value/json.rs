@@ -13,7 +13,7 @@ use crate::cost_tracker::CostTracker;
 use crate::error::Error;
 use crate::schema::{Schema, Shape};
 
-/// The value that JSON stands for.
+/// Converts JSON to a CEL value, typed by `schema` if there is one.
 pub(crate) fn from_json<'v>(
     json: &'v Json,
     schema: Option<&'v dyn Schema>,

@@ -13,9 +13,9 @@ pub const HOSTNAME: &str = "kubernetes.io/hostname";
 pub const CAPACITY: &str = "local.xebec.io/room";
 /// A Node annotation that lists the volumes that a pod has used, as comma-separated `HANDLE=NAMESPACE/CLAIM`.
 pub const USED: &str = "local.xebec.io/used-volumes";
-/// On a Node: the deleted volumes that it keeps, as `NAMESPACE/CLAIM/UID=UNTIL`, joined by commas.
+/// A Node annotation that lists the deleted volumes that the node keeps, as comma-separated `NAMESPACE/CLAIM/UID=UNTIL`.
 pub const KEPT: &str = "local.xebec.io/kept-volumes";
-/// On a PersistentVolume or its StorageClass: how long a node keeps a deleted volume.
+/// An annotation on a PersistentVolume or its StorageClass that sets how long a node keeps a deleted volume.
 pub const KEEP_DELETED: &str = "local.xebec.io/keep-deleted";
 
 /// The node that has the volume, if it is a local one.

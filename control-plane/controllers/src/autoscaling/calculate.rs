@@ -53,7 +53,7 @@ pub(super) struct ReplicaCalculator<'a> {
     pub(super) now: Timestamp,
 }
 
-/// The average over all pods, against the target.
+/// The average of a metric over all pods, to be compared with the autoscaler's target.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Average {
     ratio: f64,

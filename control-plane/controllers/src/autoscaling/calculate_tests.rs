@@ -195,7 +195,7 @@ fn errors_name_the_missing_pods_metrics_or_requests() {
     }
 }
 
-/// A pod that has just started uses much CPU without serving any load.
+/// Tests that CPU samples from a pod's startup are ignored, because a pod that has just started uses much CPU without serving any load.
 #[test]
 fn cpu_samples_from_a_pods_startup_are_ignored() {
     let started = |start: &str, ready: &str, since: &str| {

@@ -6,7 +6,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 /// The number of replicas to which an autoscaler without a `behavior` may always scale up in one step. Beyond it, it may at most double.
 const SCALE_UP_LIMIT_MINIMUM: i32 = 4;
 
-/// A number of replicas, or of their change, at a moment.
+/// A replica count, or a change of that count, with its time.
 type Event = (i32, Timestamp);
 
 /// The recent recommendations and scale events of one autoscaler.

@@ -59,7 +59,7 @@ struct MetricValue {
     value: Value,
 }
 
-/// The metrics' APIs, as the autoscaler uses them.
+/// The autoscaler's client for the resource, custom and external metrics APIs.
 pub(super) struct Sources<'a> {
     pub(super) client: &'a Client,
     pub(super) namespace: &'a str,
@@ -154,7 +154,7 @@ impl Sources<'_> {
         }
     }
 
-    /// A metric that belongs to no object: its values, in thousandths.
+    /// Fetches the values of an external metric, which belongs to no object, in thousandths.
     pub(super) async fn external(
         &self,
         metric: &str,
@@ -218,7 +218,7 @@ impl Sources<'_> {
     }
 }
 
-/// Thousandths of a resource that the containers use; none where one of them was not measured.
+/// Returns the containers' total usage of a resource in thousandths, or `None` if one of them was not measured.
 fn used(containers: &[Container], resource: &str, container: &str) -> Option<i64> {
     let mut meant = containers
         .iter()

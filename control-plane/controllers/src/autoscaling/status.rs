@@ -17,7 +17,7 @@ pub(super) const ACTIVE: &str = "ScalingActive";
 pub(super) const LIMITED: &str = "ScalingLimited";
 const SCALED_TO_ZERO: &str = "ScaledToZero";
 
-/// An autoscaler's status, to be written where it has changed.
+/// An autoscaler's status as a reconciliation builds it. It is written only if it has changed.
 pub(super) struct Report {
     scaler: Arc<HorizontalPodAutoscaler>,
     status: HorizontalPodAutoscalerStatus,
@@ -115,7 +115,7 @@ impl Report {
         }
     }
 
-    /// Takes over the result of writing [`Self::object`], so that the final write does not conflict with it.
+    /// Continues from the object that the API returned for a write of [`Self::object`], so that the final write does not conflict with it.
     pub(super) fn continue_from(&mut self, written: HorizontalPodAutoscaler) {
         self.scaler = Arc::new(written);
     }

@@ -54,14 +54,14 @@ impl Kinds {
     }
 }
 
-/// An object with its scale.
+/// The object that an autoscaler scales, with its `scale` subresource.
 pub(super) struct Target {
     path: String,
     pub(super) scale: Scale,
 }
 
 impl Target {
-    /// Reads the scale of what a reference names.
+    /// Reads the `scale` subresource of the object that `reference` names.
     pub(super) async fn read(
         client: &Client,
         kinds: &Kinds,
@@ -95,7 +95,7 @@ impl Target {
         self.scale.status.as_ref().map_or(0, |s| s.replicas)
     }
 
-    /// The selector of its pods; empty where it has none.
+    /// Returns the label selector of the target's pods, or an empty string if it has none.
     pub(super) fn selector(&self) -> &str {
         let status = self.scale.status.as_ref();
         status

@@ -1,7 +1,7 @@
-//! Which machine may get a client certificate for a node's name (docs/adr/0065-a-node-is-one-machine.md).
+//! Decides which machine may get a client certificate for a node's name (docs/adr/0065-a-node-is-one-machine.md).
 //!
-//! A Node names the public key of its machine, and an agent signs its certificate requests with that key. Kubelets and agents
-//! before 0.3 have none: their names are protected while their Nodes are Ready, which is kubeadm's rule.
+//! A Node names the public key of its machine, and an agent signs its certificate requests with that key. Kubelets and agents before 0.3
+//! have no such key: their names are protected while their Nodes are Ready, which is kubeadm's rule.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use crate::support::{Meta, is_ready_node};
 
 /// On Nodes and requests: the machine's Ed25519 public key, in hexadecimal digits.
 const KEY: &str = "xebec.io/node-key";
-/// On requests: that key's signature of `spec.request`.
+/// The annotation on a certificate request that holds the signature of `spec.request` by the machine's node key.
 const SIGNATURE: &str = "xebec.io/node-key-signature";
 /// How long a name is reserved for a machine that got a certificate and has not registered yet.
 const RESERVED_FOR: Duration = Duration::from_secs(60);

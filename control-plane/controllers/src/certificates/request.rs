@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn kubelets_may_only_ask_for_what_kubelets_need() {
+    fn kubelet_csr_may_request_only_the_subject_names_and_usages_that_kubelets_need() {
         check_case(KUBELET_CLIENT, |_, _| {}, Ok(()));
         check_case(
             KUBELET_CLIENT,

@@ -169,8 +169,9 @@ impl KnownNames<'_> {
         name.strip_suffix(&domain).unwrap_or(name).ends_with(".svc")
     }
 
-    /// The names to leave out of the certificate. Nodes behind one NAT share their external address, for example, and must
-    /// still get a certificate for their internal addresses, which the API server connects to.
+    /// Reviews a node's serving certificate request, and returns the names to leave out of the certificate. Nodes behind one NAT share
+    /// their external address, for example, and must still get a certificate for their internal addresses, which the API server connects
+    /// to.
     pub(super) fn review(&self, node: &Node, request: &ParsedCsr) -> Result<Vec<Taken>, Objection> {
         let is_host = |name: &&String| {
             name.bytes()

@@ -13,7 +13,7 @@ use crate::support::{
     BURST_REPLICAS, Meta, is_available, is_ready, is_terminal, node_name, nonzero,
 };
 
-/// On a daemon set: how often its template has changed.
+/// The annotation on a DaemonSet that counts how often its pod template has changed.
 pub(super) const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 /// The label on a daemon set's pods with the set's template generation at the time they were created.
 pub(super) const POD_TEMPLATE_GENERATION: &str = "pod-template-generation";
@@ -45,7 +45,8 @@ impl Plan {
     }
 }
 
-/// Whether a pod counts on its node. One that has ended and is deleted does not, although a finalizer may keep it.
+/// Returns whether a daemon pod counts as present on its node. A pod that has finished and is being deleted does not, although a finalizer
+/// may keep it.
 pub(super) fn counts(pod: &Pod) -> bool {
     !(is_terminal(pod) && pod.is_deleting())
 }
@@ -307,7 +308,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_pod_of_the_current_template_generation_is_updated() {
+    fn daemon_pod_with_the_current_template_generation_counts_as_updated() {
         for (generation, expected) in [("7", true), ("6", false)] {
             let mut pod = Arc::unwrap_or_clone(pod("a:1:ready"));
             let labels = pod.metadata.labels.get_or_insert_default();

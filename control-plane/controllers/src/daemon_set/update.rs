@@ -64,7 +64,7 @@ fn pair<'a>(node: &'a NodePods, updated: impl Fn(&Pod) -> bool) -> Option<Pair<'
     })
 }
 
-/// The next step of the rollout.
+/// Plans the next step of a DaemonSet's rolling update.
 pub(super) fn plan(
     set: &DaemonSet,
     by_node: &BTreeMap<String, NodePods>,

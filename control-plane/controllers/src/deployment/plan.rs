@@ -1,4 +1,4 @@
-//! How many replicas each replica set of a deployment gets next. Pure.
+//! Plans the next replica count of each ReplicaSet of a Deployment. It does no I/O.
 
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, RollingUpdateDeployment};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -24,7 +24,7 @@ impl Strategy {
     }
 }
 
-/// Bring the replica set `name` to `to` replicas.
+/// A planned step that scales the ReplicaSet `name` to `to` replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Scale {
     pub(super) name: String,

@@ -77,7 +77,8 @@ mod tests {
         from_value(json!({"metadata": {}, "status": status})).expect("a ReplicaSet")
     }
 
-    /// The status that is computed at each step, and the generation and reasons that clients see then.
+    /// Runs the test steps, and returns for each the computed Deployment status, and the generation and condition reasons that clients see
+    /// at that point.
     fn history(steps: &[Step], batches: bool) -> Vec<(DeploymentStatus, String)> {
         let spec =
             json!({"replicas": 2, "selector": {}, "template": {}, "progressDeadlineSeconds": 10});

@@ -184,7 +184,7 @@ fn annotate(deployment: &Deployment, annotations: &mut BTreeMap<String, String>,
     }
 }
 
-/// The list of former revisions with one more, its oldest entries dropped when it grows too long.
+/// Appends `revision` to the list of former revisions, and drops the oldest entries if the list grows too long.
 fn appended(history: &str, revision: &str) -> String {
     let mut entries: Vec<&str> = history
         .split(',')

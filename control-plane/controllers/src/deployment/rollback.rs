@@ -11,7 +11,7 @@ use crate::support::Meta;
 /// The type, reason and message of the Event that tells the result.
 pub(super) type Report = (EventType, &'static str, String);
 
-/// The revision to go back to. 0 means the one before the latest.
+/// Returns the revision that the Deployment's rollback annotation requests, if any. 0 means the revision before the latest.
 pub(super) fn requested(deployment: &Deployment) -> Option<i64> {
     deployment.annotation(ROLLBACK_TO)?.parse().ok()
 }

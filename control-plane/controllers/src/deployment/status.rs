@@ -115,7 +115,8 @@ impl Reporter {
         }
     }
 
-    /// The new status when pausing or resuming has to be noted, so that paused time does not count against the deadline.
+    /// Returns the Deployment's new status if a pause or a resume must be recorded, so that paused time does not count against the progress
+    /// deadline.
     pub(super) fn pause_or_resume(&self, deployment: &Deployment) -> Option<DeploymentStatus> {
         deadline_seconds(deployment)?;
         let current = find(deployment.status.as_ref(), PROGRESSING);

@@ -80,7 +80,7 @@ pub(super) fn disrupted_pods(
     (counting, recheck)
 }
 
-/// Pods that are still there although the time for their granted eviction has passed. `counting` is from [`disrupted_pods`].
+/// Returns the pods that still exist although their granted eviction has timed out. `counting` is the result of [`disrupted_pods`].
 pub(super) fn not_deleted<'a>(
     budget: &PodDisruptionBudget,
     pods: &'a [Arc<Pod>],

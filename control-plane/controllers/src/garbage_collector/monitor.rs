@@ -51,7 +51,7 @@ pub(super) struct Observed {
 }
 
 impl Observed {
-    /// Returns when the graph shows all that existed when its watches began.
+    /// Waits until the ownership graph contains all objects that existed when its watches began.
     pub(super) async fn wait_synced(&self) {
         let mut changes = self.syncing_until.subscribe();
         loop {

@@ -1,4 +1,4 @@
-//! Whether a job has ended, and how. Pure.
+//! Decides whether a Job has ended, and with which condition. It does no I/O.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,8 @@ pub(super) struct PodCounts {
     pub(super) failed_indexes: Option<BTreeSet<i32>>,
 }
 
-/// Whether something changed, and the Event's message.
+/// The result of recording a Job's suspension or resumption: either nothing changed, or the Job changed and an Event with this message is
+/// due.
 pub(super) enum Verdict {
     Same,
     Changed(&'static str),

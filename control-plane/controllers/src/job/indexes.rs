@@ -60,7 +60,7 @@ fn annotated(pod: &Pod, key: &str) -> i32 {
         .max(0)
 }
 
-/// How often the index had failed before this pod, counted or ignored.
+/// Returns how often the pod's completion index had failed before this pod, including ignored failures.
 pub(super) fn earlier_failures(pod: &Pod) -> i32 {
     annotated(pod, FAILURE_COUNT).saturating_add(annotated(pod, IGNORED_FAILURE_COUNT))
 }

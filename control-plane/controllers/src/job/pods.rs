@@ -1,4 +1,4 @@
-//! Which pods of a job have ended, how long to wait after failures, and which to remove first. Pure.
+//! Determines which pods of a Job have finished, the backoff after pod failures, and which pods to delete first. It does no I/O.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -114,7 +114,7 @@ pub(super) fn pause_left(failures: u32, last: Timestamp, now: Timestamp) -> Dura
     )
 }
 
-/// When the pod ended, as far as that is known. The result does not move on while the pod stays the same.
+/// Returns the best known time at which the pod finished. The result does not change while the pod is unchanged.
 ///
 /// Upstream: `getFinishedTime`.
 pub(super) fn finished_at(pod: &Pod) -> Timestamp {
@@ -153,7 +153,8 @@ fn containers_finished_at(pod: &Pod) -> Option<Timestamp> {
     all.try_fold(first, |last, c| Some(last.max(end(c)?)))
 }
 
-/// Active pods to remove: those beyond the indexes, all but one of each index, then others until `at_least` are chosen.
+/// Selects the active pods to delete: pods whose completion index is out of range, all but one pod of each index, and then other pods until
+/// `at_least` are selected.
 pub(super) fn to_remove(sync: &Sync, at_least: usize) -> Vec<Arc<Pod>> {
     let (mut chosen, mut left) = (Vec::new(), Vec::new());
     if is_indexed(&sync.job) {

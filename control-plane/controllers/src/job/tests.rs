@@ -1,4 +1,4 @@
-//! Jobs with their pods, and what one reconciliation decides about them.
+//! Tests the decisions of one reconciliation about a Job and its pods.
 
 use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;

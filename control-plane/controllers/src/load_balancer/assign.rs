@@ -1,4 +1,4 @@
-//! Which LoadBalancer Service gets which addresses. Pure.
+//! Decides which addresses each LoadBalancer Service gets. It does no I/O.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ pub(super) type Port = (String, i32);
 pub(super) struct Request {
     pub namespace: String,
     pub name: String,
-    /// For each of its families, whether that is IPv6.
+    /// For each IP family of the Service, whether it is IPv6.
     pub families: Vec<bool>,
     pub ports: BTreeSet<Port>,
     /// The subset of `ports` on which the Service is already served.
@@ -39,7 +39,8 @@ pub(super) struct NodeAddresses {
     pub is_ready: bool,
     pub external: Vec<IpAddr>,
     pub internal: Vec<IpAddr>,
-    /// Whether its proxy serves addresses that a status does not list. Behind NAT, packets arrive for the InternalIP.
+    /// Whether the node's service proxy also serves addresses that a Service's status does not list. Behind NAT, packets arrive for the
+    /// InternalIP.
     pub serves_unlisted: bool,
 }
 
@@ -65,7 +66,7 @@ pub(super) struct Supply {
 pub(super) struct Assignment {
     pub addresses: Vec<IpAddr>,
     pub place: Place,
-    /// Each of its ports, with the reason if it is not served.
+    /// Each port of the Service, with the reason if it is not served.
     pub ports: BTreeMap<Port, Option<Unassigned>>,
 }
 
@@ -203,7 +204,7 @@ impl Request {
 struct Sharers<'a> {
     first: &'a Request,
     has_local_policy: bool,
-    /// Whether all have the selector of the first.
+    /// Whether all Services that share the address have the same selector as the first.
     has_one_selector: bool,
 }
 

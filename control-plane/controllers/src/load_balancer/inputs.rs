@@ -1,4 +1,4 @@
-//! Services, Nodes and EndpointSlices as the assignment needs them. Pure.
+//! Converts Services, Nodes and EndpointSlices to the inputs of the load balancer's address assignment. It does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

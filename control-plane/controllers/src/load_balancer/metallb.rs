@@ -20,7 +20,7 @@ pub(super) struct MetalLb {
 }
 
 impl MetalLb {
-    /// Starts tracking. `wake` is called when one of MetalLB's bindings or pods comes or goes.
+    /// Starts tracking MetalLB. `wake` is called when one of MetalLB's bindings or pods is created or deleted.
     pub fn start(context: &Context, wake: impl Fn() + Clone + Send + Sync + 'static) -> Self {
         let bindings = context.informer::<ClusterRoleBinding>();
         let pods = context.informer::<Pod>();
@@ -57,7 +57,8 @@ fn key(namespace: &str, account: &str) -> String {
     format!("{namespace}/{account}")
 }
 
-/// The index function. It checks the binding's name and labels, because charts rename them, but hardly all at once.
+/// Returns the keys under which a ClusterRoleBinding is indexed if it belongs to MetalLB. Both its name and its labels are checked, because
+/// charts rename them, but hardly all at once.
 fn keys(binding: &ClusterRoleBinding) -> Vec<String> {
     let labels = binding.labels().values().map(String::as_str);
     let mut names = labels.chain([binding.name()]);

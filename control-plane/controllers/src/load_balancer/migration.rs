@@ -85,7 +85,7 @@ pub(super) fn ignored(
     unused.chain(labels).collect()
 }
 
-/// A message for each request that MetalLB would refuse, and that these addresses meet only in part.
+/// Returns a warning for each address request of the Service that MetalLB would reject, and that `addresses` meet only in part.
 pub(super) fn unmet(service: &Service, addresses: &[IpAddr]) -> Vec<String> {
     let Some(spec) = &service.spec else {
         return Vec::new();

@@ -24,12 +24,12 @@ pub(super) const CLASS: &str = "xebec.io/servicelb";
 /// The reason of a Service whose addresses another controller keeps removing.
 const CONTESTED: &str = "Contested";
 
-/// Who serves a Service.
+/// The party that provides a Service's load balancer addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Owner {
     /// The Service needs no load balancer.
     Nobody,
-    /// Another controller, or a person who writes the status.
+    /// Another controller serves the Service, or a person writes its status.
     Other,
     /// The Service has this controller's addresses, or no addresses yet.
     Us,

@@ -37,7 +37,7 @@ const OK_CONDITIONS: [(&str, &str, &str); 5] = [
     ),
 ];
 
-/// The current conditions brought up to date; one whose status stays keeps its time.
+/// Returns the namespace's conditions, updated from `findings`. A condition whose status is unchanged keeps its transition time.
 pub(super) fn updated_conditions(
     current: &[NamespaceCondition],
     findings: &RemainingContent,

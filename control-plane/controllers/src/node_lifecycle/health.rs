@@ -108,7 +108,7 @@ pub(super) struct NodeHealth {
     pub(super) uid: String,
     /// Whether the node was ready at the last check, or `None` before the first.
     pub(super) was_ready: Option<bool>,
-    /// Whether its pods were marked as not ready since it fell silent.
+    /// Whether the node's pods were marked as not ready since its heartbeats stopped.
     pub(super) are_pods_marked: bool,
 }
 

@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn taints_follow_conditions() {
+    fn node_taints_follow_the_nodes_conditions() {
         check(&node("True", &[], json!([])), Eviction::Now, "");
         check(
             &node("False", &[], json!([])),

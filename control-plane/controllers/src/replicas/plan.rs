@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn only_intermediate_statuses_may_stay_unwritten() {
+    fn only_intermediate_replica_set_statuses_may_be_postponed() {
         let status = |(replicas, available)| ReplicaSetStatus {
             replicas,
             available_replicas: nonzero(available),
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn status_counts_and_reports_failures_until_they_are_over() {
+    fn replica_set_status_counts_pods_and_reports_a_failure_until_it_is_over() {
         let set: ReplicaSet = serde_json::from_value(json!({
             "metadata": {"generation": 4},
             "spec": {"replicas": 3, "selector": {}, "template": {"metadata": {"labels": {"app": "a"}}}},

@@ -15,7 +15,7 @@ use crate::context::{Context, Controller, Queue};
 use crate::error::{Error, Outcome};
 use crate::support::Meta;
 
-/// Index: namespace and account of every token Secret.
+/// The name of the index of token Secrets by namespace and service account.
 const BY_ACCOUNT: &str = "by service account";
 const CA: &str = "ca.crt";
 const NAMESPACE: &str = "namespace";

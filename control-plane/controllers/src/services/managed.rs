@@ -13,7 +13,7 @@ use crate::support::{
     Batcher, Expectations, Meta, Selector, is_namespace_terminating, route_dependents,
 };
 
-/// Index: the manager, the namespace and the Service of a slice.
+/// The name of the index of EndpointSlices by manager, namespace and Service.
 const BY_SERVICE: &str = "by manager and service";
 
 pub(super) struct ManagedSlices {

@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn slices_follow_the_life_of_their_service() {
+    fn slices_handle_a_service_that_is_being_deleted_or_was_recreated() {
         let service = |uid: &str, deleted: Option<&str>| -> Service {
             let metadata = json!({"name": "web", "uid": uid, "deletionTimestamp": deleted});
             let service = json!({"metadata": metadata, "spec": {"ipFamilies": ["IPv4"]}});

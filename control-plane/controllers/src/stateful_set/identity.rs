@@ -1,4 +1,4 @@
-//! What the pod of an ordinal looks like: name, labels, host name, volumes. Pure.
+//! Builds the identity of a StatefulSet's pod from its ordinal: name, labels, host name and volumes. It does no I/O.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaimVolumeSource, Pod, PodTemplateSpec, Volume};

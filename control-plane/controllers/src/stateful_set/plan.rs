@@ -100,7 +100,7 @@ struct Planner<'a> {
     actions: Vec<Action>,
 }
 
-/// The next steps, in order. Ordered sets get at most one that changes pods.
+/// Plans the next actions for a StatefulSet, in order. An ordered set gets at most one action that changes pods.
 pub(super) fn plan(
     set: &StatefulSet,
     pods: &[Arc<Pod>],
@@ -256,8 +256,9 @@ impl Planner<'_> {
         }
     }
 
-    /// Deletes pods of another revision, from the highest ordinal down to the partition, while at most `max_unavailable` pods of the
-    /// whole set are unavailable. Those that are unavailable anyway go first and regardless, so that a broken revision can be left.
+    /// Deletes pods of another revision, from the highest ordinal down to the partition, while at most `max_unavailable` pods of the whole
+    /// set are unavailable. Pods that are already unavailable are deleted first and regardless of the limit, so that the set can move off a
+    /// broken revision.
     fn update_within(
         &mut self,
         members: &[Option<Arc<Pod>>],
@@ -576,7 +577,7 @@ mod tests {
     }
 
     #[test]
-    fn only_scaling_down_follows_a_failed_creation() {
+    fn after_a_failed_pod_creation_only_scale_down_actions_proceed() {
         features::set(features::Features::of(KubernetesVersion::V1_37));
         let follows = |policy, text| {
             follows_failed_creation(&set(2, policy, json!({})), &Action::Delete(pod(text)))

@@ -53,13 +53,13 @@ impl Churn {
     }
 }
 
-/// A controller's queue, for changes that may wait for more. Cheap to clone.
+/// A wrapper of a controller's work queue that delays keys, so that several changes are handled in one reconciliation. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Batcher {
     queue: Queue,
     churn: Arc<Churn>,
     period: Duration,
-    /// When each unwritten status is due.
+    /// The time at which each key's postponed status write is due.
     postponed: Arc<Mutex<HashMap<ObjectKey, Instant>>>,
 }
 

@@ -49,7 +49,7 @@ impl Expectations {
         }
     }
 
-    /// Whether the informer shows all that was done for this key.
+    /// Returns whether the key's expectations are satisfied, so that the informer shows all creations and deletions that were made for it.
     pub(crate) fn satisfied(&self, key: &ObjectKey) -> bool {
         self.0.lock().get(key).is_none_or(|expected| {
             (expected.creations == 0 && expected.deletions.is_empty())

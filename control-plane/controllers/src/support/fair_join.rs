@@ -1,4 +1,4 @@
-//! Many calls for one object, without holding up the work on other objects.
+//! Runs many API calls for one object concurrently, without starving the work on other objects.
 
 use futures::future::join_all;
 use tokio::sync::Mutex;

@@ -9,7 +9,7 @@ use k8s_openapi::jiff::Timestamp;
 
 static NONE: LazyLock<BTreeMap<String, String>> = LazyLock::new(BTreeMap::new);
 
-/// Metadata of stored objects, where absence means empty.
+/// Accessors for an object's metadata that treat an absent field as empty.
 pub(crate) trait Meta {
     fn object_meta(&self) -> &ObjectMeta;
 

@@ -83,7 +83,7 @@ impl PodControl {
     }
 }
 
-/// The namespace is being deleted: nothing can be created in it any more, and nothing needs to be.
+/// Returns whether the error says that the namespace is being deleted, so that nothing can or need be created in it any more.
 pub(crate) fn is_namespace_terminating(status: &Status) -> bool {
     status.details.iter().any(|d| {
         d.causes

@@ -1,4 +1,5 @@
-//! What ReplicaSets, Services and the pod garbage collector need of a pod: a few hundred bytes, where a parsed pod has ten thousand.
+//! A summary of the pod fields that the ReplicaSet and Service controllers and the pod garbage collector need. It takes a few hundred
+//! bytes, where a parsed pod takes ten thousand.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -30,7 +31,7 @@ pub(crate) struct PodSummary {
     /// The highest restart count among the containers, and the highest among the sidecars.
     pub restarts: (i32, i32),
     pub addresses: Box<[IpAddr]>,
-    /// Host name and subdomain, if it has both.
+    /// The pod's host name and subdomain, if it has both.
     pub dns_name: Option<Box<(String, String)>>,
     /// The pod's named ports, sorted by name and protocol.
     pub named_ports: Box<[NamedPort]>,

@@ -86,7 +86,7 @@ impl Readiness {
                 || self.available_in(min_ready_seconds, now) == Some(Duration::ZERO))
     }
 
-    /// How long a ready pod still has to stay so until it counts as available.
+    /// Returns how much longer a ready pod must stay ready before it counts as available.
     fn available_in(self, min_ready_seconds: i32, now: Timestamp) -> Option<Duration> {
         let at = after(
             self.ready_since()?,
@@ -166,10 +166,10 @@ pub(crate) fn pods_to_delete(
     chosen
 }
 
-/// Pods with a lower key are deleted earlier.
+/// Returns the sort key that orders pods for deletion. Pods with a lower key are deleted earlier.
 ///
-/// Upstream (`ActivePodsWithRanks`) lets the uid decide between pods that became ready at similar times. That is no total order,
-/// and Rust's sort may panic without one. Here the uid, which is random, decides last.
+/// Upstream (`ActivePodsWithRanks`) lets the uid decide between pods that became ready at similar times. That is no total order, and Rust's
+/// sort may panic without one. Here the uid, which is random, decides last.
 fn deletion_key(pod: &PodSummary, rank: usize, now: Timestamp) -> impl Ord + use<> {
     let ready_since = pod.readiness.ready_since();
     (

@@ -12,7 +12,7 @@ use super::{Batcher, Expectations, Meta, Selector, controller_of};
 use crate::context::Context;
 use crate::error::Outcome;
 
-/// Index: the namespace of every object that has no controller.
+/// The name of the index of objects without a controller, by namespace.
 const ORPHANS: &str = "orphans";
 
 /// Makes [`owned_and_orphans`] see orphans of this kind.

@@ -4,7 +4,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use crate::error::{Error, Outcome};
 
-/// The number itself, or the percentage of `total`, rounded up or down.
+/// Resolves an `IntOrString` to a number: an integer unchanged, or a percentage of `total`, rounded up or down.
 pub(crate) fn scaled_value(value: &IntOrString, total: i32, round_up: bool) -> Outcome<i32> {
     let text = match value {
         IntOrString::Int(number) => return Ok(*number),

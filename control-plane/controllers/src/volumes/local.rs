@@ -34,9 +34,9 @@ use agent::AgentError;
 
 pub(crate) use capacity::start as start_capacity;
 
-/// Index: the node that was chosen for every volume that is to be made.
+/// The name of the index of claims that wait for a local volume, by their selected node.
 const TO_PROVISION: &str = "local volumes to make by node";
-/// Index: the node of every volume that is to be deleted.
+/// The name of the index of local volumes that are to be deleted, by their node.
 const TO_DELETE: &str = "local volumes to delete by node";
 /// The initial and the maximum backoff for a claim that no node could serve.
 const PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(300)];

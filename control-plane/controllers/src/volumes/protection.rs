@@ -19,7 +19,8 @@ pub(crate) use attributes_classes::start as start_attributes_classes;
 pub(crate) use claims::start as start_claims;
 pub(crate) use volumes::start as start_volumes;
 
-/// Whether the finalizer is missing on an object that lives, or still there on one that is being deleted.
+/// Returns whether the finalizer must be added or removed: it is missing on an object that is not being deleted, or still present on one
+/// that is.
 fn is_unsettled(object: &impl Meta, finalizer: &str) -> bool {
     object.is_deleting() == object.has_finalizer(finalizer)
 }
@@ -37,7 +38,7 @@ fn watch<K: Kind>(context: &Context, queue: &Queue, finalizer: &'static str) -> 
     informer
 }
 
-/// Puts the finalizer on an object that lives, or takes it off one that is being deleted and has no user.
+/// Adds the finalizer to an object that is not being deleted, or removes it from one that is being deleted and is no longer in use.
 async fn settle<K: Kind>(client: &Client, object: &K, finalizer: &str) -> Outcome {
     set_finalizer(client, object, finalizer, !object.is_deleting()).await
 }

@@ -85,7 +85,7 @@ pub(crate) fn is_held(volume: &PersistentVolume) -> bool {
     storage::reclaim_policy(volume) == "Delete"
 }
 
-/// Whether the provisioner of that name is to delete the volume, then take off [`FINALIZER`] and delete the object.
+/// Returns whether the named provisioner must delete the volume's storage, and then remove [`FINALIZER`] and delete the PersistentVolume.
 pub(crate) fn is_to_delete(volume: &PersistentVolume, provisioner: &str) -> bool {
     storage::volume_phase(volume) == "Released"
         && is_held(volume)
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_is_provisioned_once_its_location_is_known() {
+    fn a_claim_is_provisioned_at_once_or_after_a_node_is_selected_by_its_binding_mode() {
         let check = |mode: &str, change: Value, expect: bool| {
             let found = wants_volume(&claim(change.clone()), &class(mode, "Delete"), NAME);
             assert_eq!(found, expect, "{mode} {change}");

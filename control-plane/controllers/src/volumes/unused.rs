@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_condition_of_this_controller_is_removed() {
+    fn unused_condition_is_removed_only_if_this_controller_set_it() {
         for (reason, expected) in [(REASON_UNUSED, Some(1)), ("OfAnOperator", None)] {
             let conditions = json!([{"type": "Resizing", "status": "True"}, {"type": UNUSED, "status": "True", "reason": reason}]);
             let claim = json!({"metadata": {}, "status": {"conditions": conditions}});
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_bound_claim_gets_the_condition_and_only_when_its_use_changes() {
+    fn unused_condition_is_set_only_on_a_bound_claim_and_only_when_its_use_changes() {
         let table = [
             ("Pending", None, false, None),
             ("Bound", None, false, Some("True")),

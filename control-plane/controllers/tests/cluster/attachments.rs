@@ -60,7 +60,7 @@ async fn attachment(cluster: &Cluster, volume: &str, node: &str) -> String {
     name.expect("it was there")
 }
 
-/// Waits until the node's status names so many attached volumes.
+/// Waits until the node's status lists `count` attached volumes, and returns their names.
 async fn reported(cluster: &Cluster, node: &str, count: usize) -> Vec<String> {
     let names = |node: &Node| -> Vec<String> {
         let status = node

@@ -189,9 +189,10 @@ async fn a_provisioner_is_told_which_volume_to_create_and_on_which_node() {
     cluster.stop().await;
 }
 
-/// The scheduler is not involved with a pod that already has a node, so nothing would select another node.
+/// Tests that a claim whose provisioning fails keeps its selected node. The scheduler is not involved with a pod that already has a node,
+/// so nothing would select another node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refused_claim_stays_with_the_node_of_its_pod() {
+async fn a_claim_whose_provisioning_fails_stays_with_the_node_of_its_pod() {
     let cluster = Cluster::start().await;
     let lost = json!({"metadata": {"name": "lost"}});
     cluster.create::<Node>(lost).await;

@@ -213,7 +213,8 @@ async fn serving_certificate_names_are_protected_even_if_the_informers_lag() {
     cluster.stop().await;
 }
 
-/// The certificate would get the last of several common names, so that is the one that must be checked.
+/// Tests that a node cannot become another user with a second common name in its request. The certificate would get the last of several
+/// common names, so that is the one that must be checked.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_second_common_name_does_not_make_a_node_another_user() {
     let cluster = Cluster::start().await;

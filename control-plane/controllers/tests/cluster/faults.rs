@@ -28,7 +28,7 @@ type Rejection = Box<dyn Fn(&Call) -> Option<(&'static str, u16)> + Send + Sync>
 pub struct Faulty {
     backend: Arc<dyn Backend>,
     rejection: Rejection,
-    /// The watches of these resources stand still while `gate` is locked.
+    /// The resources whose watches deliver no events while `gate` is locked.
     lagging: &'static [&'static str],
     pub gate: Arc<RwLock<()>>,
 }

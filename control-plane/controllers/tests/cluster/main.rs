@@ -448,7 +448,7 @@ async fn a_disruption_budget_reports_how_many_pods_may_be_evicted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_silent_node_is_marked_and_its_pods_get_no_traffic() {
+async fn a_node_without_heartbeats_is_marked_and_its_pods_get_no_traffic() {
     let cluster = Cluster::start_with(|options| {
         options.node_lifecycle.monitor_grace_period = std::time::Duration::from_secs(2);
     })

@@ -16,7 +16,7 @@ fn workload(spec: Value) -> Value {
     workload
 }
 
-/// Waits until there are exactly so many pods, and all run the image.
+/// Waits until there are exactly `count` pods and all of them run `image`.
 async fn running(cluster: &Cluster, count: usize, image: &str) {
     let runs = |pod: &Pod| {
         let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());

@@ -6,7 +6,7 @@ use super::kinds::SERVICES;
 use crate::api::Action;
 use crate::journal::{CLAIMS, CRDS, ENDPOINTS, Entry, NAMESPACES};
 
-/// Whether the entry can be a part of a cascade, or says that such a part was restored.
+/// Returns whether the journal entry can be part of a cascading deletion, or records that such a part was restored.
 pub(super) fn may_concern(entry: &Entry) -> bool {
     match entry.change.action {
         Action::Delete | Action::Finalize => true,

@@ -17,7 +17,7 @@ pub(super) struct Candidates<'a> {
     pub deletion: Option<&'a Entry>,
     /// The last update, if it followed that deletion.
     pub update: Option<&'a Entry>,
-    /// An undo of the deletion has restored the object.
+    /// Whether an undo of the deletion has already restored the object.
     pub is_restored: bool,
 }
 
@@ -50,7 +50,7 @@ pub(super) fn by_name<'a>(entries: &'a [Entry], user: &str) -> Candidates<'a> {
     found
 }
 
-/// The changes of a period.
+/// The journal's changes that an undo of a time period selects.
 pub(super) struct Period<'a> {
     pub changes: Vec<&'a Entry>,
     /// The changes that followed an earlier undo of this period. They may be repairs, so a repeated command leaves them alone.

@@ -60,7 +60,8 @@ impl Decision {
         }
     }
 
-    /// Makes a conflict of a write whose body has the fields `lost`, which the cluster's version or gates lack, and the API would drop.
+    /// Turns a write into a conflict, unless `overwrite` is set, if its body has fields (`lost`) that the API would drop because the
+    /// cluster's version or feature gates lack them.
     pub fn losing(self, lost: &[String], overwrite: bool) -> Self {
         if lost.is_empty() || !self.effect.writes() {
             return self;
@@ -91,7 +92,7 @@ impl Decision {
         }
     }
 
-    /// The method, the verb for authorization, and the name in the URL.
+    /// Returns the HTTP method, the verb for authorization and the object name in the URL of the request that carries out this decision.
     fn request<'e>(&self, entry: &'e Entry) -> Option<(Method, &'static str, &'e str)> {
         let name = entry.change.name.as_str();
         match self.effect {

@@ -253,7 +253,7 @@ mod tests {
 
     use super::*;
 
-    /// `RESOURCE` or `RESOURCE.GROUP`.
+    /// Builds a journal entry for the resource `name`, written as `RESOURCE` or `RESOURCE.GROUP`.
     fn entry(name: &str) -> Entry {
         let (resource, group) = name.split_once('.').unwrap_or((name, ""));
         let mut entry = Entry::default();
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_come_back_after_those_that_they_need() {
+    fn objects_are_restored_after_the_objects_that_they_depend_on() {
         for (earlier, later) in [
             ("namespaces", "serviceaccounts"),
             (
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_cluster_makes_again_or_no_longer_needs_stays_deleted() {
+    fn undo_skips_objects_that_the_cluster_recreates_or_no_longer_needs() {
         let owned = |kind: &str| json!({"metadata": {"ownerReferences": [{"kind": kind, "controller": true}]}});
         let in_phase = |phase: &str| json!({"status": {"phase": phase}});
         for (resource, object, is_root, stays_deleted) in [

@@ -114,7 +114,7 @@ impl<'a> Objects<'a> {
             .map(|owner| owner.uid().to_owned()))
     }
 
-    /// The addresses and node ports that Services had when the request first asked.
+    /// Returns the addresses and node ports that Services held at the first call during this request.
     pub fn taken_addresses(&self) -> &HashSet<String> {
         self.addresses.get_or_init(|| {
             let services = self.host.reader().list("", "services", None);

@@ -137,7 +137,7 @@ pub(super) fn may_be_scale_down(change: &Change) -> bool {
 /// An update of a StatefulSet with `whenScaled: Delete`, which deletes the claims of the pods that it removes.
 pub(super) struct ScaleDown<'a> {
     update: &'a Entry,
-    /// The names of its claims, without their ordinals.
+    /// The name prefixes of the StatefulSet's claims, which are their names without the ordinal.
     prefixes: Vec<String>,
     before: Range<i64>,
     after: Range<i64>,
@@ -258,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scale_down_takes_the_first_later_cascade_of_each_claim_of_a_removed_pod() {
+    fn scale_down_finds_the_first_later_cascade_deletion_of_each_removed_pods_claim() {
         let entries = journal(&[
             "delete persistentvolumeclaims/data-db-2 earlier cascade",
             "update statefulsets.apps/db set",

@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn undo_by_ids_takes_no_change_if_one_is_missing() {
+    fn undo_by_ids_fails_as_a_whole_if_one_change_is_missing() {
         let entries = journal(&["update secrets/a a", "delete secrets/b b"]);
         let mut request = Request::default();
         let status = request.add_ids(&[1, 3], entries.clone()).unwrap_err();

@@ -1,4 +1,4 @@
-//! How an undo brings one deleted object back.
+//! Restores one deleted object during an undo.
 
 use api_client::{ClaimData, recover_claim};
 use api_machinery::{ObjectExt, ObjectMutExt, Reason, SignedDuration, Status, Timestamp};
@@ -333,8 +333,8 @@ impl Undo<'_> {
     }
 }
 
-/// Whether a dry run was rejected for something that the undo itself changes first: the newer object holds the name, an address, a
-/// port or a part of a quota, or a ServiceAccount is not back yet.
+/// Returns whether a dry run was rejected for a reason that the undo itself removes first: the newer object holds the name, an address, a
+/// port or a part of a quota, or a ServiceAccount is not restored yet.
 fn is_cleared_by_undo(rejection: &Status) -> bool {
     let causes = rejection.details.iter().flat_map(|details| &details.causes);
     let mut fields = causes.map(|cause| &cause.field);

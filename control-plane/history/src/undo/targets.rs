@@ -1,4 +1,4 @@
-//! What an undo of several changes does with each object, and in which order. Pure.
+//! Computes what an undo of several changes does with each object, and in which order. It does no I/O.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -48,7 +48,7 @@ pub(super) struct Target {
     /// The updates to revert, the newest first.
     pub updates: Vec<Entry>,
     pub cause: Cause,
-    /// The object was changed itself, and not deleted along with another.
+    /// Whether the object was changed directly, and not deleted along with another object.
     pub is_root: bool,
     /// The object's newest change after `entry` that this undo leaves alone.
     pub later: Option<(u64, Action)>,
@@ -78,9 +78,10 @@ impl Target {
     }
 }
 
-/// One target for each object that `changes` and their cascades have left different. Returns also whether the journal lacks a part.
+/// Returns one undo target for each object on which `changes` and their cascades had a net effect, and whether the journal lacks part of a
+/// cascade.
 ///
-/// Both `changes` and `related` are sorted.
+/// Both `changes` and `related` must be sorted.
 pub(super) fn of(changes: &[(Entry, Cause)], related: &[Entry]) -> (Vec<Target>, bool) {
     let (index, mut is_incomplete) = (Index::new(related), false);
     let mut undone = BTreeMap::<&str, BTreeMap<u64, (&Entry, Cause, bool)>>::new();

@@ -328,7 +328,7 @@ mod tests {
     }
 
     proptest! {
-        /// The tree behaves as a set of paths, and survives its JSON form.
+        /// Tests that a field set behaves as a set of paths, and round-trips through its JSON form.
         #[test]
         fn field_set_behaves_as_a_set_of_paths(a in paths(), b in paths()) {
             let (x, y) = (set(&a), set(&b));

@@ -46,7 +46,7 @@ static STATUS: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::of_fields(&[&["st
 static ALL_EXCEPT_STATUS: LazyLock<FieldSet> =
     LazyLock::new(|| FieldSet::of_fields(&[&["metadata"], &["spec"]]));
 
-/// Groups whose `status` resets all metadata too.
+/// The API groups in which a write to `status` also leaves all metadata unchanged.
 const STATUS_RESETS_METADATA: &[&str] = &[
     "admissionregistration.k8s.io",
     "apiregistration.k8s.io",

@@ -249,7 +249,7 @@ pub fn set_element(item: &Value) -> Result<PathElement, String> {
 }
 
 impl Field {
-    /// The published default, zero values included: it takes the place of an absent key of a list item.
+    /// Returns the field's published default, including zero values. It stands in for a key that a list item omits.
     fn known_default(&self) -> Option<Value> {
         if let Some(default) = &self.default {
             return Some(Value::clone(default));

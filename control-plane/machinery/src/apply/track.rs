@@ -195,7 +195,7 @@ fn encoded(managers: Result<Managers, ApplyError>) -> Option<Value> {
     managed::encode(&capped(managers.ok()?))
 }
 
-/// Ownership after an update of `old` to `new`.
+/// Returns the managers and their fields after an update from `old` to `new`.
 pub(super) fn tracked(
     writer: &FieldManager<'_, impl ObjectType>,
     old: &Value,

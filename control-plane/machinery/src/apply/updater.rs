@@ -41,7 +41,7 @@ struct Version<'v, P> {
 }
 
 impl<P: TypeRef> Version<'_, P> {
-    /// The fields of an object, with the structs that hold them.
+    /// Returns the set of an object's fields, including the structs that contain them.
     fn fields(self, object: &Value) -> FieldSet {
         fields_of(self.root, object).with_named_fields(self.root)
     }

@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn definitions_and_migrations_show_their_columns() {
+    fn crd_and_storage_migration_rows_show_their_columns() {
         check(
             &CUSTOM_RESOURCE_DEFINITION,
             json!({"metadata": {}, "spec": {"scope": "Cluster", "group": "a.io", "names": {"kind": "A", "shortNames": ["a", "b"]},

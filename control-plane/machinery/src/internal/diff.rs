@@ -14,7 +14,7 @@ const POPULAR_FROM: usize = 200;
 /// thousands.
 const PAIRS_LIMIT: usize = 4_000_000;
 
-/// Equal lines: `size` of them from `a` in the old text and from `b` in the new one.
+/// A run of `size` equal lines, which starts at line `a` of the old text and at line `b` of the new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Run {
     a: usize,
@@ -128,7 +128,7 @@ impl<'t> Matcher<'t> {
     }
 }
 
-/// Lines of the old text that became lines of the new one.
+/// A range of lines in the old text, and the range of lines that replaces it in the new text.
 #[derive(Clone, Debug)]
 struct Change {
     a: Range<usize>,

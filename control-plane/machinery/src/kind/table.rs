@@ -1,6 +1,6 @@
-//! The table of kinds: lookup by resource and by kind, and rows that come and go at run time.
+//! The table of kinds, with lookup by resource and by kind. Kinds can be added and removed at run time.
 //!
-//! A table is cheap to clone (rows are shared), so whoever changes it at run time builds the next one beside it and swaps.
+//! A table is cheap to clone, because its rows are shared, so a change at run time builds a new table and swaps it in.
 
 use std::collections::HashMap;
 use std::sync::Arc;

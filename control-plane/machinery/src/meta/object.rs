@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use super::{PartialMeta, Str};
 use crate::lookup::{member, member_mut, slot};
 
-/// Metadata of an object, empty where it is not set.
+/// Read accessors for the fields and metadata of a JSON object. They return empty values for fields that are not set.
 pub trait ObjectExt {
     /// Returns the value at a path of field names.
     fn field(&self, path: &[&str]) -> Option<&Value>;
@@ -114,7 +114,7 @@ impl ObjectExt for Value {
     }
 }
 
-/// Changing an object that is a JSON value.
+/// Methods that change the fields of a JSON object.
 pub trait ObjectMutExt {
     /// Returns the map at `path`, creating it if it is missing. A value that is not a map is replaced.
     fn map_mut(&mut self, path: &[&str]) -> &mut Map<String, Value>;

@@ -179,7 +179,7 @@ impl PartialMeta<'_> {
     }
 }
 
-/// The labels of the object.
+/// Lets label selectors look up the object's labels.
 impl LabelLookup for PartialMeta<'_> {
     fn label(&self, key: &str) -> Option<&str> {
         self.labels.as_slice().label(key)

@@ -10,7 +10,7 @@ pub const MAX_GENERATED_BASE_LENGTH: usize = super::MAX_LABEL_LENGTH - GENERATED
 // No vowels and nothing that is easily mistaken, so that no words appear.
 const ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 
-/// The name for `base`, with a suffix made of the random bits that are handed in.
+/// Generates a name from the `generateName` prefix `base`, with a suffix derived from the bits of `random`.
 pub fn generate_name(base: &str, mut random: u64) -> String {
     let mut end = base.len().min(MAX_GENERATED_BASE_LENGTH);
     while !base.is_char_boundary(end) {

@@ -1,7 +1,7 @@
-//! Paths and operations of every kind, from its row in the table of kinds.
+//! Generates the OpenAPI paths and operations of every kind from its row in the table of kinds.
 //!
-//! Clients read from them which resources exist, of which kind a request's body is, and which parameters are understood
-//! (kubectl looks for `fieldValidation` on PATCH).
+//! Clients read from them which resources exist, the kind of a request's body, and which parameters are supported (kubectl looks for
+//! `fieldValidation` on PATCH).
 
 use serde_json::{Map, Value, json};
 
@@ -54,7 +54,7 @@ fn title(word: &str) -> String {
     word[..1].to_uppercase() + &word[1..]
 }
 
-/// A path under construction: methods and, for each, all its parameters.
+/// An OpenAPI path item under construction: its HTTP methods, each with all its parameters.
 struct PathItem {
     path: String,
     operations: Vec<(&'static str, Value, Vec<&'static str>)>,
@@ -65,7 +65,7 @@ struct PathItem {
 struct Subject<'a> {
     kind: &'a Kind,
     version: GroupVersion<'a>,
-    /// Group, version and kind of the body.
+    /// The group, version and kind of the operation's body.
     body: (&'a str, &'a str, &'a str),
     subresource: &'a str,
     namespaced: bool,
@@ -94,7 +94,7 @@ impl Subject<'_> {
         }
     }
 
-    /// Whether the kind itself is defined at run time.
+    /// Returns whether the resource's kind is a custom kind, which is defined at run time.
     fn is_custom(&self) -> bool {
         let GroupVersion { group, version } = self.version;
         let built_in = Schema::global().kind(group, version, &self.kind.kind);
@@ -491,7 +491,7 @@ fn connect_item(
     item
 }
 
-/// The path that lists a group version's resources.
+/// Builds the OpenAPI path of the discovery endpoint that lists a group version's resources.
 pub(super) fn resources(version: GroupVersion<'_>) -> (String, Value) {
     let operation = json!({"get": {
         "description": "List the resources of this version",

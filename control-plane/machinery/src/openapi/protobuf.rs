@@ -75,7 +75,7 @@ fn entries(value: Option<&Value>) -> impl Iterator<Item = (&String, &Value)> {
     value.and_then(Value::as_object).into_iter().flatten()
 }
 
-/// The document under construction.
+/// The protobuf form of the OpenAPI v2 document, while it is being built.
 pub(super) struct Document {
     info: Message,
     paths: Message,

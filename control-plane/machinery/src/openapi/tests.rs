@@ -80,7 +80,7 @@ fn openapi_schemas_match_upstream() {
     println!("{compared} schemas compared");
 }
 
-/// Every operation as one line: method, path, id, action, kind, parameters.
+/// Returns every operation of an OpenAPI document as one line: method, path, id, action, kind and parameters.
 fn operations_of(document: &Value) -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
     for (path, item) in document["paths"].as_object().expect("paths") {
@@ -128,7 +128,7 @@ fn openapi_operations_match_upstream() {
 }
 
 #[test]
-fn index_names_every_document_by_hash() {
+fn openapi_index_lists_every_document_with_its_hash() {
     let table = KindTable::builtin();
     let index = openapi_v3_index(&table);
     let url = index["paths"]["apis/apps/v1"]["serverRelativeURL"]
@@ -208,7 +208,7 @@ fn enum_fields_and_list_items_publish_their_values() {
 }
 
 #[test]
-fn openapi_documents_follow_the_version() {
+fn openapi_documents_match_the_selected_kubernetes_version() {
     let mut hashes = BTreeSet::new();
     for version in features::KubernetesVersion::SUPPORTED {
         features::set(features::Features::of(version));

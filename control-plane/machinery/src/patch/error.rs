@@ -1,4 +1,4 @@
-//! Why a JSON patch could not be applied, in the words that Go's library has for it.
+//! The errors of applying a JSON patch, with the messages of Go's library.
 
 use std::fmt::Display;
 
@@ -11,7 +11,7 @@ use super::lenient::is_free;
 /// The reason why a JSON patch could not be applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PatchError {
-    /// A `test` failed.
+    /// A `test` operation of the JSON patch failed.
     #[error("{0}")]
     Test(String),
     /// An operation refers to a path that does not exist.

@@ -1,4 +1,4 @@
-//! Negative indices, which Go's library counts from the end of a list: `/args/-1` is the last argument.
+//! Resolves negative list indices in a JSON patch. Go's library counts them from the end of a list: `/args/-1` is the last argument.
 
 use std::borrow::Cow;
 

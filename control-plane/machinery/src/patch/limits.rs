@@ -93,7 +93,7 @@ impl Usage {
     }
 }
 
-/// Counts the bytes that are written.
+/// A writer that only counts the bytes written to it.
 struct Size(usize);
 
 impl std::io::Write for Size {

@@ -1,5 +1,5 @@
-//! A JSON document whose texts are borrowed from its bytes: what the encoder walks over. Parsed several times faster than a
-//! `serde_json::Value`, which owns every name.
+//! The JSON representation that the protobuf encoder walks, whose strings are borrowed from the input. It is parsed several times faster
+//! than a `serde_json::Value`, which owns every name.
 
 use std::borrow::Cow;
 use std::fmt;

@@ -6,7 +6,7 @@ use crate::versions::PerVersion;
 /// The maximum number of fields in one definition.
 pub(super) const FIELDS_LIMIT: usize = 64;
 
-/// A part of a message.
+/// One entry in the layout of a protobuf message: a field or an embedded struct.
 #[derive(Debug)]
 pub(super) enum Slot {
     /// Index of a field of the definition.
@@ -15,7 +15,7 @@ pub(super) enum Slot {
     Inlined(u16, Box<[Slot]>),
 }
 
-/// One definition's message, from the last field to the first.
+/// The order of the fields in one definition's protobuf message, from the last field to the first.
 #[derive(Debug, Default)]
 pub(super) struct Layout {
     pub(super) slots: Box<[Slot]>,

@@ -1,4 +1,4 @@
-//! The wire format: tags, varints, lengths. Knows no types.
+//! Reads the protobuf wire format: tags, varints and lengths. It does not depend on the schema's types.
 
 use super::ProtobufError;
 

@@ -11,7 +11,7 @@ use crate::format_duration;
 use crate::schema::Type;
 use crate::time::{SignedDuration, format_micro_time, format_time};
 
-/// The JSON of one value; `None` for a time that is not set.
+/// Converts one protobuf scalar to JSON. Returns `None` for a time that is not set.
 pub(super) fn read(ty: Type, wire: Wire<'_>, at: Location) -> Result<Option<Value>, ProtobufError> {
     Ok(Some(match (ty, wire) {
         (Type::String, Wire::Bytes(bytes)) => at.text(bytes)?.into(),

@@ -1,7 +1,7 @@
-//! JSON from the network: parsing that notices duplicate fields, and syntax errors in Go's words.
+//! Parses JSON from the network, detecting duplicate fields and reporting syntax errors with Go's messages.
 //!
-//! It is here because clients compare the API's messages, and because a duplicate is lost once the value is built.
-//! It knows no schema. What it reports of a document has a limit, whatever the document repeats.
+//! It is here because clients compare the API's messages, and because a duplicate is lost once the value is built. It uses no schema. The
+//! duplicates reported for one document are limited, however many it has.
 
 mod order;
 mod syntax;
@@ -41,9 +41,9 @@ pub fn parse_json(bytes: &[u8]) -> Result<ParsedJson, SyntaxError> {
     parse(&text, MAX_VALUES).map_err(|error| explain(text.as_bytes(), &error))
 }
 
-/// Parses what the server has written itself, which may hold more values than a request.
+/// Parses JSON that the server wrote itself, which may hold more values than a request.
 ///
-/// `serde_json::from_slice` will not do: it takes a map with the key `$serde_json::private::RawValue` for JSON in a string.
+/// `serde_json::from_slice` is not suitable, because it interprets a map with the key `$serde_json::private::RawValue` as JSON in a string.
 pub fn parse_stored(bytes: &[u8]) -> Option<Value> {
     let parsed = parse(std::str::from_utf8(bytes).ok()?, usize::MAX).ok()?;
     Some(parsed.value)
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_a_hundred_duplicates_and_the_beginning_of_their_paths() {
+    fn duplicate_field_reports_are_limited_to_a_hundred_with_truncated_paths() {
         let long = "k".repeat(100_000);
         let fields: String = (0..1000).map(|n| format!(r#""{n}":1,"{n}":2,"#)).collect();
         let text = format!(r#"{{"{long}":{{"{long}":[{{{fields}"last":1}}]}}}}"#);

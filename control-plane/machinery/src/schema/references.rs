@@ -48,7 +48,7 @@ struct Step {
     below: Box<[Step]>,
 }
 
-/// One name that was found in an object.
+/// A reference to another object, by name, that was found in an object.
 #[derive(Clone, Copy, Debug)]
 pub struct Reference<'a, 't> {
     pub name: &'a str,

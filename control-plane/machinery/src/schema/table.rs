@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_sorted_and_definitions_too() {
+    fn schema_definitions_and_their_fields_are_sorted() {
         let schema = Schema::global();
         assert!(schema.definitions.is_sorted_by(|a, b| a.name < b.name));
         for (_, definition) in schema.definitions() {
@@ -334,7 +334,7 @@ mod tests {
         }
     }
 
-    /// A field with an unknown gate would never be dropped.
+    /// Checks that every field's feature gate is known, because a field with an unknown gate would never be dropped.
     #[test]
     fn every_gate_of_a_field_is_known() {
         let mut text = String::new();

@@ -1,4 +1,4 @@
-//! Go's zero values: what its decoder makes of `null`, what its encoder leaves out and what it always writes.
+//! Go's zero values: the value that its decoder gives to `null`, and the fields that its encoder omits or always writes.
 //!
 //! It is here so that an object reads the same whether a field was absent, null or explicitly zero.
 
@@ -93,7 +93,7 @@ fn forget(schema: &Schema, ty: Type, value: &mut Value) {
     }
 }
 
-/// Adds the fields that Go's encoder writes in any case and that are absent.
+/// Adds the absent fields that Go's encoder always writes.
 pub(super) fn fill(schema: &Schema, definition: &Definition, map: &mut Map<String, Value>) {
     for index in &definition.always_encoded {
         let field = &definition.fields[usize::from(*index)];

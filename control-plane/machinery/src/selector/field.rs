@@ -21,7 +21,7 @@ pub struct FieldTerm {
     pub value: String,
 }
 
-/// A conjunction of terms. The empty one selects everything.
+/// A field selector, all of whose terms must match. An empty selector selects everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FieldSelector {
     terms: Vec<FieldTerm>,

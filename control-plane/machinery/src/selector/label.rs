@@ -52,7 +52,7 @@ impl<T: LabelLookup + ?Sized> LabelLookup for Option<&T> {
     }
 }
 
-/// A conjunction of requirements. The empty one selects everything.
+/// A label selector, all of whose requirements must match. An empty selector selects everything.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LabelSelector {
     requirements: Vec<Requirement>,
@@ -317,7 +317,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_parses_or_is_rejected(text in "[ a-c!=(),<>i n0-9.$]{0,24}") {
+        fn any_label_selector_text_is_rejected_or_round_trips_through_its_canonical_form(text in "[ a-c!=(),<>i n0-9.$]{0,24}") {
             if let Ok(selector) = LabelSelector::parse(&text) {
                 let again = LabelSelector::parse(&selector.to_string()).expect("canonical form");
                 prop_assert_eq!(again.to_string(), selector.to_string());

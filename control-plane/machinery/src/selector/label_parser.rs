@@ -75,7 +75,7 @@ impl<'a> Lexer<'a> {
     }
 }
 
-/// The requirements in `text`, in their order.
+/// Parses a label selector into its requirements, in the order in which they appear in `text`.
 pub(super) fn parse(text: &str) -> Result<Vec<Requirement>, SelectorError> {
     let mut lexer = Lexer::new(text);
     let mut requirements = Vec::new();

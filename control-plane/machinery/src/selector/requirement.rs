@@ -101,7 +101,7 @@ impl Requirement {
         &self.values
     }
 
-    /// Whether labels satisfy this. Negative operators are satisfied where the key is absent.
+    /// Returns whether the labels satisfy this requirement. Negative operators are satisfied if the key is absent.
     pub fn matches(&self, labels: &(impl LabelLookup + ?Sized)) -> bool {
         let values = self.values.iter().map(String::as_str);
         self.operator.matches(labels.label(&self.key), values)

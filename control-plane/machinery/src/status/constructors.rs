@@ -112,7 +112,7 @@ impl Status {
             .with_retry_after(retry_after_seconds)
     }
 
-    /// 401. An empty `reason` says "not authorized"; the API server itself says "Unauthorized".
+    /// Builds a 401 error. An empty `reason` gives the message "not authorized"; the API server itself uses "Unauthorized".
     pub fn unauthorized(reason: &str) -> Status {
         let message = if reason.is_empty() {
             "not authorized"
@@ -122,7 +122,7 @@ impl Status {
         Status::new(401, Reason::Unauthorized, message)
     }
 
-    /// 403: `reason` says who may not do what, or which admission plugin rejected.
+    /// Builds a 403 error. `reason` names the user and the denied action, or the admission plugin that rejected the request.
     pub fn forbidden(group: &str, resource: &str, name: &str, reason: impl Display) -> Status {
         let message = match (resource.is_empty() && group.is_empty(), name) {
             (true, _) => format!("forbidden: {reason}"),
@@ -148,7 +148,7 @@ impl Status {
         Status::new(409, Reason::Conflict, message).about(group, resource, name)
     }
 
-    /// 409: a stale resourceVersion.
+    /// Builds the 409 error for an update with a stale resourceVersion.
     pub fn object_modified(group: &str, resource: &str, name: &str) -> Status {
         Status::conflict(group, resource, name, OBJECT_MODIFIED)
     }
@@ -178,17 +178,17 @@ impl Status {
         status
     }
 
-    /// 410: the resourceVersion or continue token is no longer held.
+    /// Builds the 410 error for a resourceVersion or continue token that has expired.
     pub fn expired(message: impl Into<String>) -> Status {
         Status::new(410, Reason::Expired, message)
     }
 
-    /// 410: gone for good (upstream's older form of `expired`).
+    /// Builds a 410 Gone error, which is upstream's older form of `expired`.
     pub fn gone(message: impl Into<String>) -> Status {
         Status::new(410, Reason::Gone, message)
     }
 
-    /// 410 for a watch that starts before what the cache holds; `oldest` is the oldest revision that it could serve.
+    /// Builds the 410 error for a watch that starts before the cache's history. `oldest` is the oldest revision that the cache can serve.
     pub fn too_old_resource_version(requested: u64, oldest: u64) -> Status {
         Status::expired(format!("too old resource version: {requested} ({oldest})"))
     }
@@ -215,7 +215,7 @@ impl Status {
         status
     }
 
-    /// 504: the client knows a later resourceVersion than this server.
+    /// Builds the 504 error for a requested resourceVersion that is newer than this server's current one.
     pub fn too_large_resource_version(
         requested: u64,
         current: u64,
@@ -229,7 +229,7 @@ impl Status {
         })
     }
 
-    /// 422: fields are wrong. `kind` is the kind, not the resource.
+    /// Builds the 422 error for an object whose fields failed validation. `kind` is the kind, not the resource.
     pub fn invalid(group: &str, kind: &str, name: &str, errors: &[FieldError]) -> Status {
         let subject = format!("{} {} is invalid", qualified(group, kind), go_quote(name));
         let message = if errors.is_empty() {
@@ -249,7 +249,7 @@ impl Status {
         status
     }
 
-    /// 422 without a field to blame, as for a JSON patch that does not apply.
+    /// Builds a 422 error that names no field, as for a JSON patch that cannot be applied.
     pub fn rejected() -> Status {
         let message = "the server rejected our request due to an error in our request";
         let mut status = Status::new(422, Reason::Invalid, message);
@@ -271,7 +271,7 @@ impl Status {
         Status::new(405, Reason::MethodNotAllowed, message).about(group, resource, "")
     }
 
-    /// 405 for a method that the path does not know.
+    /// Builds the 405 error for an HTTP method that the path does not support.
     pub fn method_not_allowed() -> Status {
         let mut status = Status::new(
             405,
@@ -336,7 +336,7 @@ impl Status {
             .with_retry_after(retry_after_seconds)
     }
 
-    /// 500: a failure that is not the client's.
+    /// Builds the 500 error for an internal failure that the client did not cause.
     pub fn internal_error(error: impl Display) -> Status {
         let cause = StatusCause {
             message: error.to_string(),
@@ -355,7 +355,7 @@ impl Status {
         Status::new(503, Reason::ServiceUnavailable, reason)
     }
 
-    /// 501: known to Kubernetes, not offered by this version. `what` begins the message.
+    /// Builds the 501 error for a Kubernetes feature that this version does not implement. The message begins with `what`.
     pub fn not_implemented(what: &str) -> Status {
         Status::new(
             501,

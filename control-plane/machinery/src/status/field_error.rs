@@ -30,7 +30,7 @@ pub enum FieldErrorType {
 }
 
 impl FieldErrorType {
-    /// The cause's type on the wire.
+    /// Returns the name of this error type as it is written in a cause of a `Status`.
     pub fn cause(self) -> &'static str {
         match self {
             FieldErrorType::NotFound => "FieldValueNotFound",

@@ -1,6 +1,6 @@
-//! Go's `json.Marshal` spelling, which upstream's messages contain.
+//! Formats JSON like Go's `json.Marshal`, whose output appears in upstream's messages.
 //!
-//! Clients compare messages, so a value must be escaped as Go does. Knows nothing but text.
+//! Clients compare messages, so a value must be escaped as Go does. This module handles only text.
 
 use std::fmt::Write;
 

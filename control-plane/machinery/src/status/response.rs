@@ -4,7 +4,7 @@
 
 use super::{Status, go_quote};
 
-/// A request that authorization rejected, as far as its message needs it.
+/// The attributes of a request that authorization denied, as needed for the error message.
 #[derive(Debug, Clone, Copy)]
 pub struct DeniedRequest<'a> {
     pub user: &'a str,

@@ -9,7 +9,7 @@ pub(crate) const MAX_SHOWN_BYTES: usize = 64 * 1024;
 /// The maximum number of bytes that a message shows of a field's path, whose names may be as long as a request.
 pub(crate) const MAX_PATH_BYTES: usize = 1024;
 
-/// The text of `what`, or its first `max` bytes and `...`; no more than that is ever written.
+/// Formats `what`, truncated to its first `max` bytes followed by `...` if it is longer. The rest is never written.
 pub(crate) fn shown(what: impl Display, max: usize) -> String {
     let mut out = Limited {
         text: String::new(),

@@ -1,4 +1,4 @@
-//! What can be wrong with a strategic merge patch, in upstream's words.
+//! The errors of a strategic merge patch, with upstream's messages.
 
 use serde_json::Value;
 

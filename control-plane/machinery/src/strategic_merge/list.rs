@@ -112,7 +112,7 @@ fn object(value: Value) -> Result<Object, StrategicMergeError> {
     }
 }
 
-/// The kind of all elements; `None` if there are none.
+/// Returns the type that all elements of the lists share, or `None` if the lists are empty.
 pub(super) fn element_kind(lists: &[&[Value]]) -> Result<Option<ElementKind>, StrategicMergeError> {
     let kind_of = |value: &Value| match value {
         Value::Object(_) => 0,

@@ -10,7 +10,7 @@ use super::list::element_kind;
 use super::{DIRECTIVE, Merger, Object, SET_ELEMENT_ORDER, StrategicMergeError, remove_directives};
 use crate::schema::{Field, Type};
 
-/// A scalar that elements are distinguished by.
+/// A scalar value that identifies an element of a merged list.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Key {
     Text(String),
@@ -18,7 +18,7 @@ pub(super) enum Key {
     Bool(bool),
 }
 
-/// The key of a scalar; objects, lists and null have none.
+/// Converts a scalar to the key that identifies a list element. Returns `None` for objects, lists and null.
 pub(super) fn key(value: &Value) -> Option<Key> {
     match value {
         Value::String(text) => Some(Key::Text(text.clone())),
@@ -28,7 +28,7 @@ pub(super) fn key(value: &Value) -> Option<Key> {
     }
 }
 
-/// The position of each key in a list that gives an order.
+/// The position of each element's key in the list that defines the order.
 pub(super) type Ranks = HashMap<Key, usize>;
 
 /// How the elements of a list are identified: by their own value or by a merge key.

@@ -221,7 +221,7 @@ fn strategic_merge_errors_match_upstream() {
 }
 
 proptest! {
-    /// Applying a patch twice is applying it once, and an element of the patch is always in the result.
+    /// Checks that applying a patch twice gives the same result as applying it once, and that the result contains the patch's element.
     #[test]
     fn merging_is_idempotent(original in "[a-f]{0,6}", patch in "[a-f]{0,6}", image in "[xy]") {
         let named = |names: &str, image: &str| {

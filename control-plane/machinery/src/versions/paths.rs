@@ -19,9 +19,9 @@ pub(super) struct FieldPaths<L>(Vec<(&'static str, Step<L>)>);
 #[derive(Debug)]
 enum Step<L> {
     Selected(L),
-    /// A struct, or a list of structs.
+    /// A step into a field that holds a struct or a list of structs.
     Struct(FieldPaths<L>),
-    /// A map of structs.
+    /// A step into a field that holds a map of structs.
     Map(FieldPaths<L>),
 }
 
@@ -36,7 +36,8 @@ impl<L: Copy> FieldPaths<L> {
         Self::below(schema, root, select, &mut Vec::new())
     }
 
-    /// `open` holds the types on the way to `id`. A type that contains itself is entered only once.
+    /// Compiles the paths from the type `id` to the selected fields below it. `open` holds the enclosing types, so that a recursive type is
+    /// entered only once.
     fn below(
         schema: &Schema,
         id: TypeId,

@@ -45,7 +45,7 @@ fn autoscaler(minimum: u32, condition: Value) -> Value {
 }
 
 #[test]
-fn lines_hold_for_their_range_of_versions() {
+fn table_lines_apply_only_to_their_range_of_kubernetes_versions() {
     let table = "a\n<=36 b\n>=37 c\n>=37 <=37 d\n>=38 e\n";
     let of = |features: Features| lines_of(table, features.version()).collect::<String>();
     assert_eq!([of(OLD), of(NEW)], ["ab", "acd"]);
@@ -115,7 +115,7 @@ fn one_feature_in_use_does_not_keep_the_fields_of_another() {
 }
 
 #[test]
-fn fields_that_a_version_lacks_are_named_unless_they_are_reports_or_defaults() {
+fn fields_missing_in_a_version_are_listed_unless_set_by_the_system_or_defaulted() {
     let bundle = projecting(json!({"clusterTrustBundle": {"path": "a"}}));
     let validations = json!([{"expression": "true", "message": "a.includes(b)"}, {"expression": "[1].includes (1)"}]);
     let policy = object(
@@ -152,7 +152,7 @@ fn fields_that_a_version_lacks_are_named_unless_they_are_reports_or_defaults() {
 }
 
 #[test]
-fn reports_of_a_later_version_are_removed_from_stored_objects() {
+fn system_set_fields_of_a_later_version_are_removed_from_stored_objects() {
     let stored = autoscaler(1, json!({"observedGeneration": 1}));
     for (features, expected) in [(OLD, autoscaler(1, json!({}))), (NEW, stored.clone())] {
         let mut read = stored.clone();

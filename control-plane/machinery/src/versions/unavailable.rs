@@ -1,4 +1,4 @@
-//! What a change of the cluster's version or gates means for the objects that are stored.
+//! Finds the fields of stored objects that would stop working after a change of the cluster's version or feature gates.
 
 use features::{Features, Gate, KubernetesVersion};
 use serde_json::Value;
@@ -15,7 +15,8 @@ const REPORTS: [(&str, &str); 3] = [
     ("NodeSystemInfo", "runningInUserNamespace"),
 ];
 
-/// The defaults that a feature gives to every object, by type and field, as JSON. They ask for the behavior without the feature.
+/// The default values that a feature gives to every object, by type and field, as JSON. Each selects the behavior that applies without the
+/// feature.
 const DEFAULTS: [(&str, &str, &str); 2] = [
     ("CSIDriverSpec", "preventPodSchedulingIfMissing", "false"),
     ("RollingUpdateStatefulSetStrategy", "maxUnavailable", "1"),
@@ -30,7 +31,8 @@ const GROUPS_WITH_CEL: [&str; 3] = [
 const CEL_FIELDS: [&str; 3] = [".expression", "Expression", ".rule"];
 
 /// Returns the paths of the object's fields that would not work under `features`, because the version lacks them or their value, or their
-/// gate is off. Reports and the defaults of features are left out. Whether the kind itself is served, [`Kind::is_served`] says.
+/// gate is off. Fields that only the system sets, and the defaults of features, are left out. [`Kind::is_served`] checks whether the kind
+/// itself is served.
 pub fn unavailable(kind: &Kind, object: &Value, features: Features) -> Vec<String> {
     search(kind, object, features).found
 }
@@ -184,7 +186,8 @@ fn is_implied(holder: &str, name: &str, value: &Value) -> bool {
     REPORTS.contains(&(holder, name)) || DEFAULTS.contains(&(holder, name, &value.to_string()))
 }
 
-/// The reports of a later version that stored objects of one type may still hold after the cluster's version was lowered.
+/// The system-set fields of a later Kubernetes version that stored objects of one type may still hold after the cluster's version was
+/// lowered.
 #[derive(Debug, Default)]
 pub struct StaleFields(FieldPaths<()>);
 
@@ -199,7 +202,8 @@ impl StaleFields {
         Self(FieldPaths::new(Schema::of(version), id, &select))
     }
 
-    /// Removes the fields from a stored object, so that a patch of it is not rejected for unknown fields.
+    /// Removes the stale fields of a later Kubernetes version from a stored object, so that a patch of it is not rejected for unknown
+    /// fields.
     pub fn remove_from(&self, object: &mut Value) {
         self.0.remove(object, &|()| true);
     }

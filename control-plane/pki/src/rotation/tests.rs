@@ -153,7 +153,7 @@ fn reissuing_replaces_leaf_certificates_and_keeps_the_cas() {
     assert_eq!(same, [false, false, true, true]);
 }
 
-/// Fresh certificates in `directory`.
+/// Creates a `Pki` with new certificates in `directory`.
 fn pki(directory: &std::path::Path) -> crate::Pki {
     let config = crate::PkiConfig {
         node_name: "n".into(),

@@ -1,4 +1,4 @@
-//! `extenders` of the configuration file.
+//! Validates the `extenders` section of the scheduler's configuration file.
 //!
 //! Upstream: `validateExtenders` in `pkg/scheduler/apis/config/validation`.
 
@@ -49,7 +49,7 @@ pub fn ignored_resources(documents: &[ExtenderDocument]) -> Vec<String> {
     ignored.map(|resource| resource.name.clone()).collect()
 }
 
-/// The extenders in the order in which they are called.
+/// Validates the configured extenders and returns them in the order in which they are called.
 pub fn read(documents: &[ExtenderDocument], errors: &mut Vec<FieldError>) -> Vec<Extender> {
     let list = FieldPath::root("extenders");
     let binders = documents

@@ -84,7 +84,7 @@ fn decode<T: DeserializeOwned + Default>(
     })
 }
 
-/// The number, or an error if it is out of range.
+/// Returns a numeric plugin argument, or `default` if it is unset, and records an error if it is outside `range`.
 fn within(
     value: Option<i64>,
     default: i64,

@@ -39,7 +39,7 @@ impl Sent {
     }
 }
 
-/// The resourceVersion, which is the store's revision.
+/// Returns the claim's resourceVersion as a number, which is the store's revision.
 pub fn version(claim: &ResourceClaim) -> u64 {
     let text = claim.metadata.resource_version.as_deref();
     text.and_then(|text| text.parse().ok()).unwrap_or(0)

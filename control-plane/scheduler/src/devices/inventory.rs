@@ -1,4 +1,4 @@
-//! What drivers offer (ResourceSlices, in pools), and the DeviceClasses that requests name.
+//! The devices that drivers publish in ResourceSlices, grouped into pools, and the DeviceClasses that requests name.
 //!
 //! Upstream: `staging/src/k8s.io/dynamic-resource-allocation/structured/internal/incubating/pools_incubating.go`.
 
@@ -50,7 +50,7 @@ pub enum PoolState {
     Complete {
         has_binding_conditions: bool,
     },
-    /// The driver is still writing its slices.
+    /// The driver has not yet published all ResourceSlices of the pool.
     Incomplete,
     /// The pool has duplicate names, or devices that consume counters that do not exist.
     Invalid,

@@ -112,7 +112,7 @@ fn merged(mut value: Value, change: Value) -> Value {
     value
 }
 
-/// A request of the class `gpu`.
+/// Builds a device request for the class `gpu`, modified by `change`.
 fn exactly(name: &str, change: Value) -> Value {
     json!({"name": name, "exactly": merged(json!({"deviceClassName": "gpu"}), change)})
 }
@@ -349,7 +349,7 @@ async fn pod_waits_for_its_generated_claims_without_reporting_a_failure() {
 }
 
 #[tokio::test]
-async fn pod_releases_devices_on_a_node_that_rejects_it() {
+async fn claim_is_deallocated_when_its_devices_are_on_a_node_that_the_pod_cannot_use() {
     let mut world = World::new();
     world.slice("s", json!({"devices": [{"name": "d"}]}));
     world.slice("t", json!({"nodeName": "b", "devices": [{"name": "d"}]}));

@@ -1,4 +1,4 @@
-//! Which devices are allocated, and how much of those that can be shared.
+//! Tracks which devices are allocated, and how much capacity of each shareable device is consumed.
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/dynamicresources/allocateddevices.go`.
 

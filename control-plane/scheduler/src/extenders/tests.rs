@@ -1,4 +1,4 @@
-//! Decisions with an extender that is a real HTTP server.
+//! Tests of scheduling decisions with an extender that is a real HTTP server.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;

@@ -30,7 +30,7 @@ pub fn suits(pod: &PodInfo, node: &NodeInfo) -> bool {
         .is_none_or(|spec| required_node_affinity_matches(spec, &node.name, node.labels()))
 }
 
-/// The nodes that a term names; none where it names no node.
+/// Returns the node names to which a node selector term is restricted, or `None` if it names no node.
 fn named(term: &NodeSelectorTerm) -> Option<BTreeSet<String>> {
     let fields = term.match_fields.iter().flatten();
     let names = fields.filter(|r| r.key == "metadata.name" && r.operator == "In");
@@ -77,7 +77,7 @@ pub fn filter(Cycle { pod, args, .. }: Cycle<'_>) -> Result<PreFilterResult<'_>,
     }
 }
 
-/// The sum of the weights of the preferred terms that match, the pod's and those of the profile.
+/// Scores a node by the sum of the weights of the preferred terms that it matches, from both the pod and the profile.
 pub fn score<'a>(Cycle { pod, args, .. }: Cycle<'a>, _: &[&'a NodeInfo]) -> Option<NodeScore<'a>> {
     let affinity = pod.spec().and_then(|s| s.affinity.as_ref());
     let own = affinity.and_then(|a| a.node_affinity.as_ref());

@@ -1,4 +1,4 @@
-//! NodeName: a pod that names a node runs there or nowhere. (Bound pods never come here; this is for pods that are
+//! NodeName: a pod that sets `nodeName` may run only on that node. (Bound pods never reach this filter; it is for pods that are
 //! re-examined.)
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/nodename`.

@@ -47,7 +47,7 @@ fn constraints(cycle: Cycle<'_>, is_hard: bool) -> Vec<Cow<'_, Constraint>> {
     with_selector.collect()
 }
 
-/// One constraint with what is known about the pods that it selects.
+/// A topology spread constraint with the counts of the pods that it selects.
 struct ConstraintState<'a> {
     constraint: Cow<'a, Constraint>,
     topology: Arc<Topology>,

@@ -11,7 +11,7 @@ use crate::event_handlers::EventHandlers;
 use crate::pod_info::PodInfo;
 use crate::selector::Selector;
 
-/// The cluster's budgets.
+/// The cluster's PodDisruptionBudgets.
 #[derive(Debug, Default)]
 pub struct Budgets(BTreeMap<ObjectKey, Budget>);
 
@@ -21,7 +21,7 @@ struct Budget {
     status: PodDisruptionBudgetStatus,
 }
 
-/// Keeps the cluster's budgets as they are in the API.
+/// Registers the watch that keeps the scheduler's PodDisruptionBudgets in sync with the API.
 pub fn watch(handlers: &mut EventHandlers) {
     handlers.watch::<PodDisruptionBudget>(|cluster, change| {
         cluster.budgets.apply(change);

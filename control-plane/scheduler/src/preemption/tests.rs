@@ -79,7 +79,8 @@ fn budget(cluster: &mut Cluster, allowed: i32, disrupted: &[&str]) {
     cluster.budgets.apply(&Change::Applied { old: None, new });
 }
 
-/// The chosen node's victims and how many budgets they break, or why there is none.
+/// Runs preemption for the pod. Returns the victims on the chosen node and the number of budgets that they violate, or why no node was
+/// chosen.
 fn chosen(cluster: &Cluster, pod: &Arc<PodInfo>) -> String {
     let profile = Profile::default();
     let cycle = Cycle {
@@ -314,7 +315,7 @@ fn preemption_leaves_room_for_nominated_pods_of_equal_priority() {
 /// A benchmark of preemption in a large cluster. It only prints timings, and is run by hand with optimisation.
 #[test]
 #[ignore = "prints timings"]
-fn preemption_in_a_large_cluster() {
+fn benchmark_of_preemption_in_a_large_cluster() {
     const NODES: usize = 5_000;
     const PODS: usize = 1_000;
     let place = |node: usize| (0..5).map(move |i| format!("{node}.{i} low 1 @{i}"));

@@ -58,7 +58,7 @@ fn measure(title: &str, services: bool, spec: &Value) {
 
 #[test]
 #[ignore = "prints timings"]
-fn decisions_in_a_large_cluster() {
+fn benchmark_of_scheduling_decisions_in_a_large_cluster() {
     let selector = json!({"matchLabels": {"app": "APP"}});
     let hostname = "kubernetes.io/hostname";
     let zone = "topology.kubernetes.io/zone";

@@ -30,7 +30,7 @@ fn state(nodes: &[Arc<Node>]) -> State {
     state
 }
 
-/// Schedules one pod; returns the node, or the message up to what preemption adds.
+/// Schedules one pod. Returns the chosen node, or the failure message without the part that preemption appends.
 fn schedule_in(state: &mut State, pod: Arc<PodInfo>) -> String {
     let outcome = schedule_with_full_message(state, pod);
     let end = outcome.find(" preemption: ").unwrap_or(outcome.len());
@@ -58,7 +58,7 @@ fn schedule(nodes: &[Arc<Node>], specs: &[Value]) -> Vec<String> {
 }
 
 #[test]
-fn pods_go_where_they_fit_until_all_nodes_are_full() {
+fn pods_are_scheduled_to_nodes_with_room_until_all_nodes_are_full() {
     let nodes = [node("a", "1", json!({})), node("b", "500m", json!({}))];
     let mut placed = schedule(&nodes, &[json!({}), json!({}), json!({}), json!({})]);
     let last = placed.pop().unwrap();
@@ -68,7 +68,7 @@ fn pods_go_where_they_fit_until_all_nodes_are_full() {
 }
 
 #[test]
-fn equivalent_pods_get_the_same_message_until_something_changes() {
+fn equivalent_pods_get_the_same_failure_message_until_the_cluster_changes() {
     let mut state = state(&[node("a", "500m", json!({}))]);
     schedule_in(&mut state, pod("1", json!({})));
     let message = "0/1 nodes are available: 1 Insufficient cpu. preemption: 0/1 nodes are available: \
@@ -126,7 +126,7 @@ fn anti_affinity_keeps_pods_apart_and_affinity_brings_them_together() {
 }
 
 #[test]
-fn host_ports_and_spread_constraints_are_kept() {
+fn host_port_conflicts_and_spread_constraints_are_enforced() {
     let nodes = [node("a", "4", json!({})), node("b", "4", json!({}))];
     let web = json!([{"name": "c", "ports": [{"containerPort": 80, "hostPort": 80}], "restartPolicy": "Always"}]);
     let port = json!({"containers": web});
@@ -195,7 +195,7 @@ fn node_affinity_can_select_nodes_by_name() {
 }
 
 #[test]
-fn namespaces_are_selected_by_their_labels() {
+fn pod_affinity_terms_select_namespaces_by_their_labels() {
     let mut state = state(&[node("a", "4", json!({})), node("b", "4", json!({}))]);
     let labels = |team: &str| [("team".to_owned(), team.to_owned())].into();
     state.cluster.namespaces.set("blue", labels("blue"));
@@ -220,7 +220,7 @@ fn namespaces_are_selected_by_their_labels() {
 }
 
 #[test]
-fn the_affinity_of_running_pods_counts_too() {
+fn affinity_terms_of_running_pods_affect_where_a_new_pod_is_scheduled() {
     let nodes = [node("a", "4", json!({})), node("b", "4", json!({}))];
     let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "x"}}});
     let preferred = json!([{"weight": 100, "podAffinityTerm": term}]);
@@ -293,7 +293,7 @@ fn cached_results_for_a_node_are_invalidated_when_it_changes() {
 }
 
 #[test]
-fn forgetting_a_pod_keeps_its_successor_of_the_same_name() {
+fn forgetting_an_assumed_pod_keeps_a_newer_pod_with_the_same_name() {
     let mut state = state(&[node("a", "500m", json!({}))]);
     let [first, second] = ["1", "2"].map(|uid| pod("db-0", json!({"metadata": {"uid": uid}})));
     assert_eq!(schedule_in(&mut state, first.clone()), "a");

@@ -1,4 +1,4 @@
-//! Volumes as the limits of nodes count them: by driver, each once however many pods use it.
+//! Counts volumes for the volume limits of nodes: per driver, and each volume once, however many pods use it.
 
 use std::collections::HashSet;
 
@@ -78,7 +78,7 @@ impl Storage {
             .is_some_and(|node| node.spec.drivers.iter().any(|d| d.name == driver))
     }
 
-    /// How many volumes of the driver the node takes, if there is a limit.
+    /// Returns the maximum number of the driver's volumes that the node can have, if there is a limit.
     pub fn limit(&self, node: &str, driver: &str) -> Option<i32> {
         let drivers = &self.csi_nodes.get(node)?.spec.drivers;
         let driver = drivers.iter().find(|d| d.name == driver)?;

@@ -9,7 +9,7 @@ use k8s_openapi::api::storage::v1::VolumeAttachment;
 /// The number of pods that use each claim.
 pub type Users = HashMap<ObjectKey, usize>;
 
-/// Claims and attachments by node.
+/// The claims in use and the VolumeAttachments of each node.
 #[derive(Debug, Default)]
 pub struct InUse {
     users: Users,
@@ -44,7 +44,7 @@ impl InUse {
         }
     }
 
-    /// How many pods on nodes use the claim.
+    /// Returns the number of assigned pods that use the claim.
     pub fn users(&self, claim: &ObjectKey) -> usize {
         self.users.get(claim).copied().unwrap_or_default()
     }

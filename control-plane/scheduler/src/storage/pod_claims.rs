@@ -148,7 +148,8 @@ impl<'a> PodVolumeClaims<'a> {
         Ok(found)
     }
 
-    /// The best free volume for a node with these labels that no other claim of the pod has `found`.
+    /// Returns the best free volume for the claim on a node with these labels, skipping the volumes in `found`, which other claims of the
+    /// pod have.
     fn free(
         &self,
         claim: &PersistentVolumeClaim,

@@ -1,4 +1,4 @@
-//! Where a claim that waits for its pod may get a volume from.
+//! Finds the possible sources of a volume for a claim that is bound only once its pod is scheduled.
 
 use std::borrow::Cow;
 

@@ -135,7 +135,7 @@ impl Scheduler {
     }
 }
 
-/// The outcome for a pod with the claim `c`.
+/// Schedules a pod that uses the claim `c` in a cluster with `objects`, and returns its node or why there is none.
 fn outcome(objects: impl IntoIterator<Item = Value>) -> String {
     Scheduler::new(objects).schedule(&pod("p", &["c"]))
 }
@@ -195,7 +195,7 @@ fn pod_with_a_bound_claim_is_placed_where_its_volume_is() {
 }
 
 #[test]
-fn a_waiting_claim_gets_a_free_volume_where_there_is_one() {
+fn unbound_claim_gets_a_free_volume_on_the_node_that_has_one() {
     let waiting = || claim("c", "static", json!({}));
     let none = "2 node(s) didn't find available persistent volumes to bind";
     rejects([waiting()], none);

@@ -24,12 +24,12 @@ impl Volumes {
         self.by_name.get(name).map(AsRef::as_ref)
     }
 
-    /// Volumes of a class that name no claim.
+    /// Returns the volumes of a storage class that have no `claimRef`.
     pub fn free(&self, class: &str) -> Option<&ByNode<PersistentVolume>> {
         self.free.get(class)
     }
 
-    /// Volumes that name the claim.
+    /// Returns the volumes whose `claimRef` names this claim.
     pub fn kept(&self, claim: &ObjectKey) -> impl Iterator<Item = &PersistentVolume> {
         let names = self.kept.get(claim).into_iter().flatten();
         names.filter_map(move |name| self.get(name))

@@ -522,7 +522,7 @@ impl<'a> Checker<'a, '_, '_> {
     }
 }
 
-/// The old items of a list whose items have keys.
+/// The items of a keyed list in the old object, before an update.
 struct OldItems<'v> {
     node: &'v Node,
     skips_unchanged: bool,

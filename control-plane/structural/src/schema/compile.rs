@@ -183,7 +183,7 @@ fn flags(props: Props<'_>, node: &Node) -> Flags {
     flags
 }
 
-/// All of a node as text. Two nodes with the same text are equal.
+/// Serializes the whole content of a schema node as text. Two nodes with the same text are equal.
 fn content(node: &Node) -> Result<String, std::fmt::Error> {
     let mut out = String::new();
     let address = |node: &Arc<Node>| Arc::as_ptr(node) as usize;

@@ -36,7 +36,7 @@ impl Types {
         }
     }
 
-    /// The type of a value as schemas call it. Null has none.
+    /// Returns the JSON schema type of a value. Null has no type.
     pub(crate) fn of(value: &Value) -> Types {
         match value {
             Value::Null => Types::ANY,

@@ -138,7 +138,7 @@ pub(super) fn settle_numbers(value: &mut Value) {
     }
 }
 
-/// Fills in defaults.
+/// Applies the defaults of the schema `node` to a value, in place.
 pub(super) fn fill(value: &mut Value, node: &Node) {
     if !node.flags.defaults {
         return;

@@ -21,7 +21,7 @@ enum Kind<'s> {
     Resource(&'s Node),
     Node(&'s Node),
     Untyped,
-    /// `apiVersion` or `kind` of a resource.
+    /// A string field of a resource: its `apiVersion` or `kind`.
     Text,
     Metadata,
 }
@@ -35,7 +35,7 @@ pub enum Merge<'s> {
     List(ListType, &'s [String]),
     /// A struct or map, which merges entry by entry unless it is atomic.
     Map { atomic: bool },
-    /// The schema says nothing: maps merge by entry, lists are atomic.
+    /// The schema declares no type here, so maps merge entry by entry and lists are atomic.
     Untyped,
     /// The built-in type `ObjectMeta`.
     Metadata,
@@ -105,7 +105,7 @@ impl<'s> Cursor<'s> {
                 .is_some_and(|node| node.property(name).is_some())
     }
 
-    /// Whether entries of any name are allowed here.
+    /// Returns whether the schema allows fields with arbitrary names at this location.
     pub fn is_open(self) -> bool {
         let Some(node) = self.node() else {
             return true;

@@ -1,7 +1,7 @@
-//! How much defaults add to a value, computed before they are filled in.
+//! Computes how much defaults would add to a value's size, before they are applied.
 //!
-//! Defaults multiply: each item of a list gets them, and so does each item of a default. With its defaults an object may be no
-//! larger than a request.
+//! Defaults multiply: each item of a list gets them, and so does each item of a default. With its defaults an object may be no larger than
+//! a request.
 
 use std::ops::AddAssign;
 

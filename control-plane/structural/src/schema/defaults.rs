@@ -1,4 +1,4 @@
-//! Whether the defaults of a schema satisfy it.
+//! Validates the default values in a schema against that schema.
 //!
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apiserver/schema/defaulting`.
 

@@ -65,7 +65,7 @@ impl Rule {
     }
 }
 
-/// A rule that is ready to run.
+/// A compiled CEL validation rule.
 #[derive(Debug)]
 pub(crate) struct Compiled {
     pub program: Result<Program, String>,

@@ -9,7 +9,7 @@ use super::path::{EMPTY_PATH, Path};
 /// The maximum number of failures kept while a value is validated. A response reports fewer.
 const MAX_FAILURES: usize = 2000;
 
-/// Failures of one value, relative to where its check began.
+/// The validation failures of one value, with paths relative to the field at which validation began.
 #[derive(Debug)]
 pub(super) struct Failures<'p> {
     /// The field in which the check began; empty for the object itself.

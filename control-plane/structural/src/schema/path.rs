@@ -71,5 +71,5 @@ impl fmt::Display for Path<'_> {
 /// The text that upstream prints for an empty field path.
 pub(crate) const EMPTY_PATH: &str = "<nil>";
 
-/// The root of an object as a [`FieldPath`]: fields below it have no dot.
+/// The root of an object as a [`FieldPath`]. The paths of its fields have no leading dot.
 pub(crate) const OBJECT: FieldPath<'static> = FieldPath::root("");

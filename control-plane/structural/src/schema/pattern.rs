@@ -1,4 +1,4 @@
-//! `pattern` in a schema: a regular expression that is read when it is first needed.
+//! The `pattern` of a schema: a regular expression that is parsed on first use.
 
 use std::sync::OnceLock;
 

@@ -10,7 +10,7 @@ use api_machinery::{
 use super::ratchet::Options;
 use crate::props::Props;
 
-/// Versions of `ConversionReview` that the server speaks.
+/// The versions of `ConversionReview` that the server supports.
 pub(super) const REVIEWS: [&str; 2] = ["v1", "v1beta1"];
 
 pub(super) fn validate(

@@ -1,4 +1,4 @@
-//! Defaults of a schema must be valid values of it.
+//! Validates the defaults in a CRD's schema, each of which must satisfy that schema.
 
 use api_machinery::{FieldErrors, FieldPath};
 

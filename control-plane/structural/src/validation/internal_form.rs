@@ -1,4 +1,4 @@
-//! Parts of a CRD as upstream's errors show them: its internal structs, with Go's names and all unset fields.
+//! Converts parts of a CRD to the form in which upstream's errors show them: its internal structs, with Go's names and all unset fields.
 
 use serde_json::{Map, Value, json};
 
@@ -10,7 +10,7 @@ use crate::props::Props;
 enum Kind {
     Text,
     Flag,
-    /// A pointer, a list or a map of plain values: null where unset.
+    /// A field that is a pointer, a list or a map of plain values. It is shown as null if unset.
     Plain,
     Schema,
     Schemas,

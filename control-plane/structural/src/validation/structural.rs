@@ -1,4 +1,4 @@
-//! Whether a schema is structural: every field has one type, stated outside of all alternatives and conditions.
+//! Checks that a schema is structural: every field has one type, declared outside of all alternatives and conditions.
 //!
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/apiserver/schema/validation.go`.
 

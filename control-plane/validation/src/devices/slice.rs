@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn taints_get_the_time_at_which_they_are_added() {
+    fn device_taints_are_stamped_with_the_time_at_which_they_are_added() {
         let device = json!({"name": "a", "taints": [{"key": "k", "effect": "None"}]});
         let slice = stored(&ResourceSlice, slice(json!({"devices": [device]})));
         let device = &slice["spec"]["devices"][0];

@@ -22,7 +22,7 @@ impl RestStrategy for DeviceTaintRule {
         }
     }
 
-    /// Restarts the time of a taint whose effect changes, because tolerations count from it.
+    /// Resets the `timeAdded` of a taint whose effect changes, because tolerations count from that time.
     fn prepare_update(&self, object: &mut Value, old: &Value) {
         let is_same = |path: &[&str]| object.field(path) == old.field(path);
         if is_same(&TIME_ADDED) && !is_same(&["spec", "taint", "effect"]) {
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn new_effect_restarts_the_time_of_the_taint() {
+    fn changing_the_effect_of_a_device_taint_rule_resets_time_added() {
         for (effect, is_kept) in [("NoSchedule", true), ("NoExecute", false)] {
             let mut new = rule(json!(null), effect);
             DeviceTaintRule.prepare_update(&mut new, &rule(json!(null), "NoSchedule"));

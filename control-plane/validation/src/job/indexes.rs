@@ -23,7 +23,7 @@ pub(super) fn count(text: &str, completions: i64) -> Result<i64, String> {
     Ok(total)
 }
 
-/// The lowest index that both texts list, if there is one. Intervals that cannot be read are passed over.
+/// Returns the lowest Job index that both index lists contain, if there is one. Intervals that cannot be parsed are skipped.
 pub(super) fn overlap(left: &str, right: &str, completions: i64) -> Option<i64> {
     let intervals = |text: &'_ str| -> Vec<(i64, i64)> {
         let parts = text.split(',').filter(|_| !text.is_empty());

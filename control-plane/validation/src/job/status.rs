@@ -72,7 +72,7 @@ impl Change<'_> {
         self.job.text(&["spec", "completionMode"]) == "Indexed"
     }
 
-    /// Rejects a field with its value.
+    /// Records an error for an invalid field of the Job's status, showing the field's value.
     fn reject(&mut self, field: &str, detail: impl Into<String>) {
         let value = self.value(field).unwrap_or(&Value::Null);
         let shown = match field {

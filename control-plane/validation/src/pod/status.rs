@@ -16,10 +16,10 @@ use crate::checks::{Errors, immutable};
 use crate::names;
 use crate::values::{each, set};
 
-/// Types of conditions that are older than the rule for their names.
+/// The pod condition types that predate the validation rule for condition names.
 const OLD_CONDITIONS: [&str; 3] = ["PodScheduled", "Ready", "Initialized"];
 const GENERATION: &str = "observedGeneration";
-/// The fields about devices, which a client that does not know them leaves out.
+/// The pod status fields about device claims, which older clients that do not know them omit.
 const CLAIM_STATUSES: [&str; 3] = [
     "resourceClaimStatuses",
     "extendedResourceClaimStatus",

@@ -88,7 +88,7 @@ fn spec_of_a_request_is_validated_and_immutable() {
 }
 
 #[test]
-fn request_is_answered_once_with_a_certificate_that_fits_it() {
+fn pod_certificate_request_is_issued_only_once_and_only_with_a_matching_certificate() {
     let (key, other) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
     let pending = request(&key);
     let status = json!({"conditions": [condition("Issued", "True")], "certificateChain": certificate(&key, "a.io", 1),

@@ -1,4 +1,4 @@
-//! Resources that are set for a pod as a whole: its containers share them.
+//! Validation of pod-level resources, which the pod's containers share.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt};
 use component_helpers::resource::{Field, Options, aggregate_containers, is_pod_level, quantities};

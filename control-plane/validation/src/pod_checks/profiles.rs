@@ -1,4 +1,4 @@
-//! Profiles of seccomp and AppArmor, in fields and in the annotations that were there before the fields.
+//! Validation of seccomp and AppArmor profiles, in their fields and in the legacy annotations that predate the fields.
 
 use std::cell::LazyCell;
 use std::collections::HashSet;

@@ -141,7 +141,8 @@ fn namespace(name: &str) -> Option<&'static str> {
     is_of_ipc.then_some("hostIPC")
 }
 
-/// Returns whether an update may keep `CAP_SYS_ADMIN` without privilege escalation, because the stored pod or template has that.
+/// Returns whether an update may keep `CAP_SYS_ADMIN` with privilege escalation disabled, because the stored pod or template already has
+/// that combination.
 fn keeps_sys_admin(pod_context: &PodContext<'_>) -> bool {
     let mut found = false;
     if let Some(old) = pod_context.old.filter(|_| since(KubernetesVersion::V1_37)) {

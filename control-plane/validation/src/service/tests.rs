@@ -171,7 +171,7 @@ fn load_balancer_ingress_points_must_be_addresses_or_host_names() {
 }
 
 #[test]
-fn users_are_warned_of_fields_without_effect() {
+fn service_fields_without_effect_cause_warnings() {
     for (spec, expected) in [
         (json!({"ports": [{"port": 80}]}), vec![]),
         (

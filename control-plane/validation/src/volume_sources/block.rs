@@ -1,4 +1,4 @@
-//! Disks that are attached to a node: by a cloud, over a network or over Fibre Channel.
+//! Validation of the volume sources for disks that are attached to a node: by a cloud, over a network or over Fibre Channel.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! File systems that several nodes mount over the network.
+//! Validation of the volume sources for file systems that several nodes mount over the network.
 
 use api_machinery::{FieldError, FieldPath, ObjectExt};
 use serde_json::Value;
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn volume_registries_must_be_hosts_with_ports() {
+    fn quobyte_registry_entries_must_be_a_host_and_a_port() {
         for (text, is_right) in [
             ("registry:7861", true),
             ("[2001:db8::1]:7861", true),

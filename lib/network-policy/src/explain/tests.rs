@@ -158,7 +158,7 @@ fn only_the_listed_directions_are_isolated() {
 }
 
 #[test]
-fn policies_add_up_and_the_report_names_each_rule() {
+fn network_policies_are_additive_and_the_explanation_names_each_rule() {
     let rules = json!([
         {"from": [{"ipBlock": {"cidr": "192.0.2.0/24"}}]},
         {"from": [{"podSelector": {"matchLabels": {"app": "api"}}}], "ports": [{"port": 80}]},

@@ -101,7 +101,8 @@ fn chains_are_accepted_or_rejected_as_in_go() {
     }
 }
 
-/// The certificates come from `openssl x509 -req` without extensions. The CA is version 1 too.
+/// Checks that X.509 version 1 certificates are verified. They come from `openssl x509 -req` without extensions, and the CA is version 1
+/// too.
 #[test]
 fn certificates_of_version_one_are_verified() {
     let pem = CertificateDer::pem_slice_iter(include_bytes!("version_one.pem"));

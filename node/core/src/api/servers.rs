@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn all_connections_lead_to_one_server() {
+    fn connecting_to_another_api_server_closes_the_connections_to_the_previous_one() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let servers = Servers::parse(&["https://a:1".into(), "https://b:2".into()]).expect("valid");
         let known = servers.in_failover_order();

@@ -1,4 +1,4 @@
-//! A client that records how long each of its calls took, and how it ended.
+//! A wrapper around an HTTP client that records the duration and result of each call.
 
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};

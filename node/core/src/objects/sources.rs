@@ -16,7 +16,7 @@ use crate::spec;
 /// How long a static pod waits for the list of Services. After that it starts even without a master.
 const STATIC_POD_WAIT: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// The objects that a pod's spec refers to, by name, as far as they exist.
+/// The existing API objects that a pod's spec refers to, by name.
 #[derive(Debug, Clone, Default)]
 pub struct Sources {
     pub config_maps: BTreeMap<String, Arc<ConfigMap>>,
@@ -24,7 +24,7 @@ pub struct Sources {
     pub claims: BTreeMap<String, Arc<PersistentVolumeClaim>>,
     /// All ClusterTrustBundles, if the pod mounts any.
     pub trust_bundles: Vec<Arc<ClusterTrustBundle>>,
-    /// Services of the pod's namespace, and `kubernetes` of the default one.
+    /// The Services of the pod's namespace, and the Service `default/kubernetes`.
     pub services: Vec<Arc<ServiceInfo>>,
 }
 
@@ -61,7 +61,7 @@ impl SourceCache {
         }
     }
 
-    /// Ends the watches that no other pod needs.
+    /// Releases a pod's references, and ends the watches that no other pod needs.
     pub fn unregister(&self, uid: &str) {
         self.config_maps.release(uid);
         self.secrets.release(uid);

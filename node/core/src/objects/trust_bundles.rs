@@ -17,7 +17,7 @@ use super::{CacheError, SYNC_TIMEOUT, WatchedList};
 pub(super) struct TrustBundles {
     api: Api<ClusterTrustBundle>,
     list: Mutex<Option<WatchedList<ClusterTrustBundle>>>,
-    /// What to notify of a change, by the uid of each pod that mounts a bundle.
+    /// The notifier of each pod that mounts a trust bundle, by pod UID. It is signalled when a bundle changes.
     holders: Arc<Mutex<HashMap<String, Arc<Notify>>>>,
 }
 
@@ -55,7 +55,7 @@ impl TrustBundles {
         }
     }
 
-    /// Returns all bundles. A pod must hold them.
+    /// Returns all ClusterTrustBundles. At least one pod must be registered as using them, or they are not watched.
     pub(super) async fn all(&self) -> Result<Vec<Arc<ClusterTrustBundle>>, CacheError> {
         let receiver = self.list.lock().as_ref().map(WatchedList::subscribe);
         let synced = async {

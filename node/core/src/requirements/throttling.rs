@@ -11,7 +11,7 @@ const PAGE_BYTES: u64 = 4096;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Throttling {
-    /// Where between request and limit the throttling begins, from 0 to 1.
+    /// The fraction of the way from the memory request to the limit at which throttling begins, from 0 to 1.
     pub factor: f64,
     /// The node's memory without reservations, which stands in for a missing limit.
     pub node_bytes: u64,

@@ -1,4 +1,4 @@
-//! The pool addresses that this node may hold, and how well it would serve each. Pure.
+//! Computes the LoadBalancer pool addresses that this node may hold, and how well it would serve each. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -42,7 +42,7 @@ enum State {
         better_since: Option<Instant>,
     },
     Probing {
-        /// When the next probe is sent, or the address is taken after the last.
+        /// The time at which the next probe is sent or, after the last probe, the address is taken.
         next_at: Instant,
         probes_left: u32,
     },
@@ -104,7 +104,7 @@ pub(super) struct Outgoing {
     pub(super) probe: Vec<IpAddr>,
 }
 
-/// One node's part in the election on one link.
+/// One node's state in the election of the address holders on one link.
 #[derive(Debug)]
 pub(super) struct Election {
     node: u64,
@@ -292,7 +292,7 @@ impl Election {
         outgoing
     }
 
-    /// When [`Election::step`] has something to do.
+    /// Returns the next time at which [`Election::step`] must be called.
     pub(super) fn next_step(&self) -> Instant {
         let due = self.addresses.values().map(|own| match own.state {
             State::Backup { probe_at, .. } => probe_at,

@@ -1,4 +1,4 @@
-//! An address on an interface that the kernel removes by itself.
+//! Adds an address to an interface with a lifetime, after which the kernel removes it.
 
 use std::net::IpAddr;
 

@@ -74,8 +74,8 @@ pub(super) fn mac_text(mac: &Mac) -> String {
     mac.map(|byte| format!("{byte:02x}")).join(":")
 }
 
-/// The address that the sender of an ARP or NDP packet uses as its own. Every packet counts (RFC 5227, 2.4): Linux announces no IPv4
-/// address, and shows it only as the sender of its requests.
+/// Returns the address that the sender of an ARP or NDP packet uses as its own. Every packet counts as a claim (RFC 5227, 2.4), because
+/// Linux does not announce IPv4 addresses, and shows them only as the sender of its requests.
 pub(super) fn asserted_address(bytes: &[u8]) -> Option<IpAddr> {
     if let Some([_, rest @ ..]) = bytes.strip_prefix(&ARP_HEADER) {
         return Some((*rest.get(6..)?.first_chunk::<4>()?).into());

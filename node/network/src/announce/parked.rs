@@ -19,7 +19,7 @@ use crate::kernel::netlink::{addresses, connect};
 pub(super) const LIFETIME_SECONDS: u32 = 60;
 const LABEL: &str = "xebec-pool";
 
-/// Addresses, each with the index of its interface.
+/// The pool addresses that are parked on interfaces while the agent is down, each with the index of its interface.
 pub(super) type Parked = BTreeSet<(u32, IpAddr)>;
 
 pub(crate) fn parked_checkpoint(agent_dir: &Path) -> Checkpoint {

@@ -132,7 +132,7 @@ async fn serve(
 }
 
 impl Pool {
-    /// All pool addresses, and those that this node may hold.
+    /// Returns the pool addresses of all Services, and the subset that this node may hold.
     fn candidates(&mut self, problems: &[health::Problem]) -> (BTreeSet<IpAddr>, Candidates) {
         self.saved.take_if(|_| self.services.synced());
         let node = self.node.borrow().clone();
@@ -152,7 +152,7 @@ impl Pool {
     }
 }
 
-/// The sockets, and an election on each link that has had a candidate.
+/// The state of the pool address announcer: its packet sockets, and an election for each link that has had a candidate address.
 struct Announcer {
     node: u64,
     /// All pool addresses, including those that this node may not hold now: it may be the next to have a local endpoint.
@@ -165,7 +165,7 @@ struct Announcer {
     unplaced: BTreeSet<IpAddr>,
     /// When each other node last advertised.
     peers: BTreeMap<Mac, Instant>,
-    /// When an Event last said that another host has the address.
+    /// The time at which an Event last reported, for each address, that another host is using it.
     conflicts: BTreeMap<IpAddr, Instant>,
     agent: Arc<dyn NodeAgent>,
     balancing: watch::Sender<Balancing>,
@@ -404,7 +404,7 @@ impl Announcer {
         Ok(())
     }
 
-    /// The held addresses that the node's rules serve without an agent.
+    /// Returns the held addresses that the node's proxy rules keep forwarding while the agent is down.
     fn forwarded(&self) -> Parked {
         let segments = self.segments.iter();
         segments

@@ -74,7 +74,7 @@ fn eventually<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// The node that the client's neighbour cache has for the address.
+/// Returns the index of the node to which the client's neighbour cache maps the address.
 fn cached(client: &Namespace, address: &str) -> Option<usize> {
     let entry = client.sh(&format!("ip neigh show {address}"));
     (0..2).find(|node| entry.contains(&format!("02:00:00:00:00:1{node}")))
@@ -171,7 +171,7 @@ fn put_endpoints(services: &ServiceCache, node: &str) {
 }
 
 #[test]
-fn a_pool_address_moves_when_its_holder_is_cut_off_or_ends() {
+fn pool_address_moves_to_another_node_when_its_holder_is_disconnected_or_stops() {
     if let Some(reason) = missing(&["ip"]) {
         return testbed_core::skip::because(reason);
     }
@@ -210,7 +210,7 @@ fn a_pool_address_moves_when_its_holder_is_cut_off_or_ends() {
 }
 
 #[test]
-fn with_the_policy_local_a_pool_address_follows_the_endpoint() {
+fn pool_address_follows_the_endpoint_with_external_traffic_policy_local() {
     if let Some(reason) = missing(&["ip"]) {
         return testbed_core::skip::because(reason);
     }

@@ -39,7 +39,7 @@ struct Held {
     link: u32,
     since: Instant,
     announce_at: Instant,
-    /// Whether no other host had the address once the handover was over.
+    /// Whether probing has confirmed, after the handover, that no other host has the virtual IP.
     is_confirmed: bool,
 }
 

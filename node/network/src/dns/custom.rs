@@ -26,7 +26,7 @@ use self::syntax::{Directive, SyntaxError};
 use self::template::Template;
 use super::outcome::Outcome;
 
-/// The ConfigMap's data.
+/// The data of the ConfigMap `coredns-custom`: the text of each file, by key.
 pub(super) type Files = BTreeMap<String, String>;
 
 /// Where k3s mounts the ConfigMap.
@@ -163,7 +163,7 @@ fn zones(words: &[&str]) -> Result<Vec<Name>, ConfigError> {
     Ok(zones)
 }
 
-/// The zones of a `fallthrough`.
+/// Parses the arguments of a `fallthrough` directive into zones.
 fn fallthrough(words: &[&str]) -> Result<Vec<Name>, ConfigError> {
     zones(if words.is_empty() { &["."] } else { words })
 }
@@ -177,7 +177,7 @@ fn text(name: &Name) -> String {
     name.to_lowercase().to_ascii()
 }
 
-/// Whether the server does what a directive with these arguments asks for, even without it.
+/// Returns whether a CoreDNS directive with these arguments only requests behavior that this server always has.
 fn is_always_done(directive: &str, arguments: &[&str]) -> bool {
     match (directive, arguments) {
         (_, []) | ("errors", ["stdout"]) | ("loadbalance", ["round_robin"]) | ("reload", _) => true,
@@ -269,7 +269,7 @@ impl Block {
 /// A function that looks a name up in the cluster's Services, and returns `None` if it is not a cluster name.
 pub(super) type ClusterLookup<'a> = &'a dyn Fn(&Name) -> Option<Outcome>;
 
-/// All server blocks.
+/// The parsed `coredns-custom` configuration, with all its server blocks.
 #[derive(Debug)]
 pub(super) struct Custom {
     main: Block,

@@ -1,7 +1,7 @@
-//! The DNS process itself: it serves the sockets that it was started with, from the records that an agent sends, and goes on when
-//! that agent ends.
+//! The DNS process itself. It serves the sockets that it was started with, from the records that an agent sends, and keeps running when
+//! that agent exits.
 //!
-//! It opens no file of the agent's and has no credentials. It must not know the API.
+//! It opens none of the agent's files and has no credentials. It must not know the API.
 
 use std::os::fd::AsFd;
 use std::sync::Arc;
@@ -27,11 +27,12 @@ const ORPHAN_PERIOD: Duration = Duration::from_secs(1);
 /// How often the DNS process sends its metrics to the agent.
 const METRICS_PERIOD: Duration = Duration::from_secs(2);
 
-/// Runs the cluster DNS until SIGTERM, as the agent starts it: standard input is the UDP socket, standard output the TCP listener,
-/// and standard error the connection to the agent.
+/// Runs the cluster DNS until SIGTERM, as the agent starts it: standard input is the UDP socket, standard output the TCP listener, and
+/// standard error the connection to the agent.
 ///
 /// # Errors
-/// It was started in another way, or the domain is no domain name.
+///
+/// Fails if the process was started in another way, or if `cluster_domain` is not a valid domain name.
 pub fn serve_cluster_dns(cluster_domain: &str) -> Result<(), DnsError> {
     let _ = nix::sys::prctl::set_name(c"xebec-dns");
     let runtime = tokio::runtime::Builder::new_current_thread()

@@ -13,7 +13,7 @@ use super::custom::Files;
 use super::node_names::NodeAddresses;
 use crate::services::{Change, Snapshot};
 
-/// The line by which the process says that it reads from the sockets.
+/// The line with which the DNS process tells the agent that it has begun reading from the sockets.
 pub(super) const READY: &str = "ready";
 
 /// The first word of a line that carries the DNS process's metrics.

@@ -22,7 +22,7 @@ const DEADLINE: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Options {
     pub(super) force_tcp: bool,
-    /// Whether the first resolver that is up gets all queries. Otherwise they take turns.
+    /// Whether the first healthy resolver gets all queries. Otherwise queries are distributed round-robin.
     pub(super) sequential: bool,
 }
 
@@ -48,7 +48,7 @@ impl Forwarder {
         }
     }
 
-    /// The host's resolvers, in the order of their file.
+    /// Creates a forwarder that uses the host's resolvers, in the order of its `resolv.conf`.
     pub(super) fn host() -> Forwarder {
         let options = Options {
             sequential: true,

@@ -11,36 +11,36 @@ use hickory_proto::rr::Name;
 pub(super) enum NameKind {
     /// The cluster's domain itself.
     Apex,
-    /// `dns-version.ZONE`
+    /// The name `dns-version.ZONE`, which reports the version of the DNS specification.
     Version,
     /// `ns.dns.ZONE`, the name of this server.
     Server,
-    /// `svc.ZONE`, `pod.ZONE`, `dns.ZONE`: they hold names but have no records.
+    /// One of the intermediate names `svc.ZONE`, `pod.ZONE` and `dns.ZONE`, which have subdomains but no records.
     Empty,
-    /// `NAMESPACE.svc.ZONE` or `NAMESPACE.pod.ZONE`
+    /// The name of a namespace: `NAMESPACE.svc.ZONE` or `NAMESPACE.pod.ZONE`.
     Namespace(String),
-    /// `SERVICE.NAMESPACE.svc.ZONE`
+    /// The name of a Service: `SERVICE.NAMESPACE.svc.ZONE`.
     Service { namespace: String, service: String },
-    /// `_PORT._PROTOCOL.SERVICE.NAMESPACE.svc.ZONE`
+    /// The SRV name of a Service's port: `_PORT._PROTOCOL.SERVICE.NAMESPACE.svc.ZONE`.
     Port {
         namespace: String,
         service: String,
         port: String,
         protocol: String,
     },
-    /// `HOSTNAME.SERVICE.NAMESPACE.svc.ZONE`
+    /// The name of one endpoint of a Service: `HOSTNAME.SERVICE.NAMESPACE.svc.ZONE`.
     Endpoint {
         namespace: String,
         service: String,
         hostname: String,
     },
-    /// `1-2-3-4.NAMESPACE.pod.ZONE`
+    /// The name of a pod by its address: `1-2-3-4.NAMESPACE.pod.ZONE`.
     Pod { address: IpAddr },
     /// A name in the cluster's domain that has no valid form.
     Nothing,
     /// A name below `in-addr.arpa` or `ip6.arpa` that stands for one address.
     Reverse(IpAddr),
-    /// Another domain.
+    /// A name outside the cluster's domain.
     Outside,
 }
 

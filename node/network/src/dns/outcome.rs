@@ -20,7 +20,7 @@ pub(super) struct Answer {
 #[derive(Debug)]
 pub(super) enum Outcome {
     Answer(Answer),
-    /// The name stands for another one, which is looked up in turn.
+    /// The name is an alias (CNAME) of another name, which is looked up next.
     Alias {
         target: Name,
         ttl: u32,

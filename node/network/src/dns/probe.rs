@@ -24,7 +24,8 @@ pub(super) enum ProbeError {
     Silent(SocketAddr),
 }
 
-/// A socket from the server's own address to the server. Fails while that address is not this node's, so nothing leaves the node.
+/// Opens a UDP socket from the server's own address to the server. It fails while that address is not this node's, so no probe leaves the
+/// node.
 pub(super) fn connect(server: SocketAddr) -> std::io::Result<UdpSocket> {
     connect_from(server.ip(), server)
 }

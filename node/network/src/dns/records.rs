@@ -26,7 +26,7 @@ pub(super) enum Lookup {
         answers: Vec<Record>,
         additionals: Vec<Record>,
     },
-    /// The name stands for another one outside of the cluster, which must be looked up in turn.
+    /// The name is an alias (CNAME) of a name outside the cluster, which must be looked up next.
     Alias(Name),
     /// There is no such name.
     NoName,
@@ -34,7 +34,7 @@ pub(super) enum Lookup {
     Elsewhere,
 }
 
-/// The cluster's domain and the state to answer from.
+/// The cluster's DNS zone: its domain, and the state of Services from which queries are answered.
 pub(super) struct Zone<'a> {
     pub(super) name: &'a Name,
     pub(super) server: IpAddr,
@@ -48,7 +48,7 @@ fn records(answers: Vec<Record>) -> Lookup {
     }
 }
 
-/// Turns addresses into those records that a query of a type wants.
+/// Builds the A or AAAA records for those addresses that match the query's record type.
 fn addresses(
     name: &Name,
     kind: RecordType,
@@ -76,7 +76,7 @@ fn asks(kind: RecordType, for_type: RecordType) -> bool {
 }
 
 impl Zone<'_> {
-    /// Looks up a name that is classified.
+    /// Looks up the records of a name in the cluster's zone. `classify` is the form that the name was found to have.
     pub(super) fn find(&self, name: &Name, classify: &NameKind, kind: RecordType) -> Lookup {
         match classify {
             NameKind::Apex => records(self.apex(name, kind)),
@@ -178,7 +178,7 @@ impl Zone<'_> {
         }
     }
 
-    /// The endpoints that have names: ready ones, or all where the Service wants them published.
+    /// Returns the Service's endpoints that get DNS records: the ready ones, or all if the Service publishes not-ready addresses.
     fn endpoints<'s>(&'s self, service: &'s ServiceInfo) -> impl Iterator<Item = &'s Endpoint> {
         let slices = self.state.slices(&service.key()).collect::<Vec<_>>();
         slices

@@ -224,7 +224,7 @@ impl Server {
         decide(request, &cluster)
     }
 
-    /// Serves one TCP connection until its client is silent or sends nonsense.
+    /// Serves DNS queries on one TCP connection until the client is idle or sends an invalid message.
     async fn serve_connection(&self, mut stream: TcpStream) {
         while let Ok(Ok(query)) =
             tokio::time::timeout(IDLE_TIMEOUT, read_message(&mut stream)).await

@@ -1,4 +1,4 @@
-//! What is done with the bytes of a message without decoding it, or when it cannot be decoded. Pure.
+//! Operations on the raw bytes of a DNS message, without decoding it or for when it cannot be decoded. Pure.
 
 const HEADER_BYTES: usize = 12;
 /// The bit in the third byte of the DNS header that marks a response.
@@ -6,9 +6,9 @@ const RESPONSE: u8 = 0x80;
 const TRUNCATED: u8 = 0x02;
 const OPCODE_AND_RECURSION: u8 = 0x79;
 const FORMERR: u8 = 1;
-/// The type of EDNS's record, which has flags in the place of a TTL.
+/// The record type of the EDNS OPT record, which has flags in place of a TTL.
 const OPT: [u8; 2] = [0, 41];
-/// A label with a length from here on is a pointer to the rest of the name.
+/// The smallest value of a label's length byte that marks a compression pointer to the rest of the name.
 const POINTER: u8 = 0xc0;
 
 /// The name, type and class of a message that has one question.
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn only_long_ttls_are_lowered() {
+    fn limiting_ttls_lowers_only_those_above_the_limit() {
         let response = |long: &[u8]| {
             let address = [b"\xc0\x0c\0\x01\0\x01", long, b"\0\x04\xc0\0\x02\x01"].concat();
             let short = b"\x01b\xc0\x0c\0\x10\0\x01\0\0\0\x05\0\x01\0";
@@ -127,7 +127,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_handled_and_an_error_is_never_answered(tail in prop::collection::vec(0..5_u8, 0..30), keep in 0..13_usize) {
+        fn arbitrary_bytes_cause_no_panic_and_a_formerr_response_is_never_answered(tail in prop::collection::vec(0..5_u8, 0..30), keep in 0..13_usize) {
             let bytes = [&QUERY[..keep], &tail].concat();
             let _ = (without_options(&bytes), is_response_to(&bytes, QUERY), has_several_answers(&bytes));
             let _ = limit_ttls(&mut bytes.clone(), 1);

@@ -12,7 +12,7 @@ use rtnetlink::sys::{Socket, SocketAddr as NetlinkAddr};
 
 use crate::family::IpFamily;
 
-/// `NETLINK_NETFILTER`
+/// The netlink protocol number of netfilter, `NETLINK_NETFILTER`.
 pub(super) const NETLINK_NETFILTER: isize = 12;
 /// The netlink message type of a new conntrack entry. Conntrack is subsystem 1, with the messages 0 (new), 1 (get) and 2 (delete).
 const CT_NEW: u16 = 0x100;
@@ -163,7 +163,7 @@ fn error_of(payload: &[u8]) -> std::io::Result<()> {
     }
 }
 
-/// The messages in a datagram: type and what follows the netlink header.
+/// Splits a netlink datagram into its messages, each as its type and the payload after the header.
 pub(super) fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
         let length = u32::from_ne_bytes(*bytes.first_chunk()?) as usize;

@@ -131,7 +131,7 @@ impl RuleWatch {
         })
     }
 
-    /// Waits until [`Self::take`] is true. Cancel safe.
+    /// Waits until the iptables rules are due to be compared again, so that [`Self::take`] returns true. Cancel safe.
     pub(crate) async fn changed(&mut self) {
         while !self.due {
             tokio::select! {

@@ -27,7 +27,7 @@ pub(crate) struct Link {
     pub(crate) carrier: bool,
     pub(crate) mtu: u32,
     pub(crate) mac: Vec<u8>,
-    /// The bridge that it is a port of.
+    /// The index of the bridge to which this device is attached, if any.
     pub(crate) bridge: Option<u32>,
     pub(crate) hairpin: bool,
 }
@@ -51,7 +51,7 @@ pub(crate) struct Route {
     pub(crate) mtu: Option<u32>,
 }
 
-/// The network of this namespace at one moment.
+/// A snapshot of the devices, addresses and routes of this network namespace.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Observed {
     pub(crate) links: Vec<Link>,

@@ -152,7 +152,7 @@ mod tests {
         assert!(status.expect("ip runs").success(), "ip {arguments}");
     }
 
-    /// Runs a test with a `/run` of its own, which no other process sees.
+    /// Runs a test with a private `/run`, which no other process sees.
     fn with_run(propagation: MsFlags, test: fn()) {
         if let Some(why) = missing(&["ip"]) {
             testbed_core::skip::because(why);
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_namespaces_can_be_removed_regardless_of_ip_netns() {
+    fn pod_network_namespaces_can_be_removed_whether_or_not_ip_netns_ran_before() {
         for propagation in [MsFlags::MS_PRIVATE, MsFlags::MS_SHARED] {
             for test in [prepared_first, after_the_harm, with_running_pods] {
                 with_run(propagation, test);

@@ -124,7 +124,7 @@ impl LinkWatch {
     }
 }
 
-/// How long the comparison may wait after this notification.
+/// Returns how long the comparison of the kernel's network state may be delayed after this netlink notification.
 fn debounce((kind, payload): (u16, &[u8])) -> Duration {
     let attribute = |header_bytes, wanted| find(payload.get(header_bytes..)?, wanted);
     let comes_with_pods = match kind {

@@ -1,4 +1,4 @@
-//! Hands rules as text to a program of the host.
+//! Runs a program of the host with firewall rules as text on its standard input.
 //!
 //! It must not know what the rules mean.
 

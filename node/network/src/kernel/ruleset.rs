@@ -21,7 +21,7 @@ pub(crate) const SET_COST: usize = 64;
 /// A set or map. Its specification never changes under one name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Set {
-    /// `set` or `map`; or `counter`, which has no elements.
+    /// The nftables object type: `set`, `map`, or `counter`, which has no elements.
     pub(crate) kind: &'static str,
     /// The set's declaration in `nft` syntax: `type …; flags …;`.
     pub(crate) specification: String,
@@ -35,7 +35,7 @@ impl Set {
     }
 }
 
-/// A chain. Whether and where it is hooked never changes under one name.
+/// An nftables chain. Its hook, or the lack of one, never changes while it keeps its name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Chain {
     /// The hook declaration of a base chain (`type … hook … priority …; policy …;`), or empty for a regular chain.
@@ -43,14 +43,14 @@ pub(crate) struct Chain {
     pub(crate) rules: Vec<String>,
 }
 
-/// The content of one table.
+/// The chains and sets of one nftables table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Ruleset {
     pub(crate) sets: BTreeMap<String, Set>,
     pub(crate) chains: BTreeMap<String, Chain>,
 }
 
-/// The parts of a table that a change concerns.
+/// The parts of an nftables table that one change affects.
 #[derive(Debug, Default)]
 pub(crate) struct Edit {
     pub(crate) before: Ruleset,

@@ -244,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_differs_is_repaired_and_devices_of_others_are_left() {
+    fn only_differences_are_repaired_and_devices_of_other_programs_are_left_alone() {
         let plan = crate::testbed::network("/agent".as_ref(), &["10.42.3.0/24"]);
         let plan = Plan::new(&plan).expect("valid");
         let link = |index, name: &str, bridge: Option<u32>| Link {

@@ -78,7 +78,7 @@ fn chained(old: &Value, has_bandwidth_plugin: bool) -> Vec<Value> {
     plugins
 }
 
-/// Writes the file if it is not as it should be.
+/// Writes the CNI configuration file if its content differs from the desired one.
 pub(super) fn write(plan: &Plan, config: &NetworkConfig, mtu: u32) -> Result<(), NetworkError> {
     let agent_dir = &config.agent_dir;
     let dir = cni_conf_dir(agent_dir);
@@ -117,8 +117,8 @@ pub(super) fn recorded_devices(results: &Path) -> BTreeSet<String> {
     names.flatten().collect()
 }
 
-/// The free address that host-local would hand out last, as it goes round the range; none if the range is nearly full. `index` is
-/// the position of the range among the node's podCIDRs.
+/// Returns the free address that the host-local IPAM plugin would allocate last as it cycles through the range, or `None` if the range is
+/// nearly full. `index` is the position of the range among the node's podCIDRs.
 pub(super) fn spare_address(agent_dir: &Path, index: usize, cidr: IpNet) -> Option<IpAddr> {
     let leases = agent_dir.join(IPAM_DIR).join(NETWORK_NAME);
     let bits = (cidr.max_prefix_len() - cidr.prefix_len()).min(SPARE_SEARCH_BITS);

@@ -33,7 +33,7 @@ fn pod(node: &Namespace, last: u8) -> Namespace {
     pod
 }
 
-/// The source that a datagram arrives with.
+/// Sends a datagram from one network namespace to another, and returns the source address that the receiver sees.
 fn source(from: &Namespace, to: &Namespace, address: &'static str) -> String {
     let server = to.run(move || UdpSocket::bind(address)).expect("bound");
     let client = from.run(|| UdpSocket::bind("[::]:0")).expect("bound");

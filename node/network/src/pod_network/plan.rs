@@ -17,7 +17,7 @@ pub(super) struct Plan {
     pub(super) mac: [u8; 6],
 }
 
-/// One family of a [`Plan`].
+/// The addresses of the pod network in one IP family, as part of a [`Plan`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Subnet {
     pub(super) family: IpFamily,
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn gateway_is_the_first_address() {
+    fn pod_gateway_is_the_first_address_of_the_pod_cidr() {
         let plan = plan(&["10.42.3.0/24", "fd42:0:0:3::/64"]).expect("valid");
         let gateways = plan.subnets.iter().map(|subnet| subnet.gateway.to_string());
         assert_eq!(gateways.collect::<Vec<_>>(), ["10.42.3.1", "fd42:0:0:3::1"]);

@@ -82,7 +82,7 @@ struct Reconciler<'a> {
     table: TableWatch,
     firewall: iptables::RuleWatch,
     firewalld: TableWatch,
-    /// How many more rounds compare devices, addresses and routes.
+    /// The number of remaining reconciliation rounds that also compare devices, addresses and routes.
     device_rounds: u8,
     rules_due: bool,
     firewall_due: bool,

@@ -27,7 +27,7 @@ fn deletion() -> String {
         .collect()
 }
 
-/// The rules as text: a replacement of whatever was there.
+/// Renders the pod network's nftables rules as text that replaces the previous rules.
 pub(super) fn render(plan: &Plan) -> String {
     let mac = plan.mac_text();
     let routed = plan.subnets.iter().map(|subnet| {

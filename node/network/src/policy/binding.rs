@@ -1,7 +1,7 @@
-//! Binds each port of the bridge to its pod's addresses, as a ruleset. Pure.
+//! Builds the rules that bind each port of the bridge to its pod's addresses. Pure.
 //!
-//! Policies go by addresses and are evaluated in the routing layer. So a pod must send only as itself, and a frame that would go from port
-//! to port must not carry data for or from an isolated pod. Devices that no sandbox has are left alone.
+//! Policies match addresses and are evaluated in the routing layer. A pod must therefore send only from its own addresses, and a frame that
+//! is bridged directly between ports must not carry data to or from an isolated pod. Devices that belong to no sandbox are left alone.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};

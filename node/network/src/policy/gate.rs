@@ -62,7 +62,7 @@ impl OwnPods {
 #[derive(Debug, Default)]
 pub struct PolicyGate {
     pub(super) own: watch::Sender<OwnPods>,
-    /// The generation of `own` that the kernel has.
+    /// The generation of the agent's pods (`own`) for which the kernel enforces the policy rules.
     pub(super) enforced: watch::Sender<u64>,
     /// The generation of `own` that the kernel enforces under the last known policies, which also advances while no master has responded.
     pub(super) enforced_as_known: watch::Sender<u64>,
@@ -138,7 +138,7 @@ impl PolicyGate {
         }
     }
 
-    /// Lets every pod start: nothing is enforced.
+    /// Opens the gate, so that every pod may start without waiting for NetworkPolicy rules.
     pub(crate) fn open(&self) {
         self.enforced.send_replace(u64::MAX);
     }

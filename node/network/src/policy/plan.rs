@@ -23,7 +23,7 @@ pub(super) struct Plan {
     namespaces: BTreeMap<String, NamespaceRules>,
     sets: Sets,
     local: LocalPods,
-    /// The uid for each address of a pod.
+    /// The UID of the pod that has each address.
     uids: HashMap<IpAddr, String>,
     /// The sandboxes from which `bridge` was built; `None` at first.
     sandboxes: Option<Vec<Sandbox>>,

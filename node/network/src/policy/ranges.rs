@@ -45,7 +45,7 @@ pub(super) fn contain(ranges: &[Range], number: u128) -> bool {
     next.is_some_and(|(first, _)| *first <= number)
 }
 
-/// The address that a bound of [`of_block`] stands for.
+/// Formats a numeric range bound from [`of_block`] as an IP address.
 pub(super) fn address(family: IpFamily, number: u128) -> String {
     match (family, u32::try_from(number)) {
         (IpFamily::V4, Ok(bits)) => Ipv4Addr::from_bits(bits).to_string(),

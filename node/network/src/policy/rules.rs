@@ -75,7 +75,7 @@ pub(super) struct NamespaceRules {
     pub(super) isolated: BTreeSet<(IpAddr, Direction)>,
     /// The cost of the rules, without the elements of `sets`. If it exceeds [`MAX_COST`], the rules are incomplete.
     pub(super) cost: usize,
-    /// Whether all traffic is denied in place of rules that would cost too much.
+    /// Whether all traffic of the namespace's isolated pods is denied, because their real rules would exceed the cost limit.
     pub(super) is_closed: bool,
 }
 
@@ -126,7 +126,7 @@ impl NamespaceRules {
 struct Builder<'a> {
     cluster: &'a Cluster,
     config: &'a PolicyConfig,
-    /// The chain and the counter of each policy so far.
+    /// The names of the chain and the counter that were built so far for each policy and direction.
     chains: HashMap<(&'a Key, Direction), (String, String)>,
     rules: NamespaceRules,
 }

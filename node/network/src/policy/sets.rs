@@ -22,7 +22,7 @@ pub(super) enum AddressSet {
     Ports(IpFamily, Direction, Protocol, BTreeSet<String>),
 }
 
-/// An address, with the number of a named port.
+/// An element of an address set: a pod's address and, in a set of named ports, the port's number.
 type Element = (IpAddr, Option<u16>);
 
 impl AddressSet {

@@ -1,4 +1,5 @@
-//! Real packets through the rules: nodes with their enforcers, pods and an outsider, each in a network namespace.
+//! Tests that send real packets through the NetworkPolicy rules. The nodes with their enforcers, the pods and an external host each have a
+//! network namespace.
 
 mod guards;
 mod lifecycle;
@@ -91,7 +92,7 @@ impl Host {
         Host { net, _serving }
     }
 
-    /// The probes that do not end as expected.
+    /// Runs the connection probes from this host, and returns those whose outcome is not the expected one.
     fn surprises(&self, probes: Vec<Probe>) -> Vec<Probe> {
         self.net.block_on(|| async {
             let all = probes.into_iter().map(|probe| async move {

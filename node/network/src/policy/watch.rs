@@ -22,7 +22,7 @@ pub(crate) enum Event {
     Changes(Vec<Update>),
     /// The nodes' additional source addresses, from the watch of Nodes.
     Nodes(crate::routes::NodeAliases),
-    /// The master has no route for policies.
+    /// The master does not serve the URL of the NetworkPolicy stream.
     Unsupported,
     /// The stream failed, so the known state may be stale until the next snapshot.
     Failed(WatchError),
@@ -148,7 +148,7 @@ mod tests {
 
     const NAMESPACE: &str = r#"{"update":{"namespace":{"name":"a"}}}"#;
 
-    /// A master that gives these responses in turn.
+    /// Watches a fake master that gives these responses in turn, and returns the stream of policy events.
     fn master(responses: Vec<(u16, String)>) -> BoxStream<'static, Event> {
         let mut responses = responses.into_iter();
         let service = tower::service_fn(move |_: http::Request<Body>| {

@@ -100,7 +100,7 @@ pub(crate) async fn run(
     }
 }
 
-/// The proxy in all families.
+/// The state of the service proxy for all IP families.
 #[derive(Default)]
 struct Proxy {
     kernels: Vec<Kernel>,

@@ -326,7 +326,7 @@ fn node_ports_work_on_every_node_address() {
 }
 
 #[test]
-fn services_without_endpoints_refuse_at_once() {
+fn connections_to_services_without_endpoints_are_refused_at_once() {
     each_mode(false, |testbed| {
         testbed.serve(web(), &[], Vec::new());
         let started = Instant::now();
@@ -477,9 +477,9 @@ fn udp_clients_follow_endpoint_changes_at_every_kind_of_frontend() {
     });
 }
 
-/// Pods with a DNS server of their own may have the node's port 53, but not the cluster's.
+/// Checks that a pod with its own DNS server may take host port 53 without capturing queries to the cluster DNS.
 #[test]
-fn host_ports_leave_the_cluster_dns_alone() {
+fn host_port_53_does_not_capture_queries_to_the_cluster_dns() {
     each_mode(false, |testbed| {
         let dns = testbed.node.run(|| {
             let socket = UdpSocket::bind("10.43.0.10:53").expect("the node has the address");
@@ -497,7 +497,7 @@ fn host_ports_leave_the_cluster_dns_alone() {
     });
 }
 
-/// The host firewall drops by default, as Docker and ufw leave it.
+/// Checks that pod traffic passes a host firewall that drops by default, as Docker and ufw set it up.
 #[test]
 fn pod_traffic_passes_a_firewall_that_drops_by_default() {
     each_mode(false, |testbed| {

@@ -240,7 +240,7 @@ impl Builder<'_> {
         format!("goto {chain}")
     }
 
-    /// The set of clients that stay with an endpoint, and the chain that leads to it.
+    /// Adds the session affinity set of an endpoint and the chain that leads to the endpoint, and returns both.
     fn sticky(
         &mut self,
         names: &Names,

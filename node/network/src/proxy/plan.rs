@@ -178,7 +178,8 @@ fn is_proxied(service: &ServiceInfo, config: &ProxyConfig) -> bool {
     config.services && service.proxied && cluster_ip.is_some_and(|ip| !served_here(ip))
 }
 
-/// How the addresses of one port differ from those of its Service. Ports that are alike share one copy of the Service.
+/// The ways in which the addresses of one Service port differ from those of its Service. Ports with equal differences share one copy of the
+/// Service.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Frontends {
     without_balancer: bool,
@@ -297,7 +298,7 @@ impl PlannedPort {
         self.endpoints.cluster.is_empty() && self.endpoints.local.is_empty()
     }
 
-    /// The networks that may use the load balancer's addresses; none if all may.
+    /// Returns the source ranges that may use the load balancer's addresses. An empty list allows all clients.
     pub(super) fn source_ranges(&self) -> Vec<String> {
         let ranges = self.service.source_ranges.iter();
         ranges.map(|range| range.trunc().to_string()).collect()

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_restores_rules_and_never_overrules_them() {
+    fn checkpoint_restores_lost_proxy_rules_but_never_replaces_existing_ones() {
         assert!(Startup::new(None, false).services(&[]).is_none());
         assert!(start(false).services(&[]).is_some());
         let mut kept = start(true);
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn host_ports_stay_until_pods_had_time_to_report_theirs() {
+    fn saved_host_ports_are_kept_until_pods_have_had_time_to_report_their_own() {
         let (now, dns) = (Instant::now(), &[IpAddr::from([10, 43, 0, 10])]);
         let mut restarted = start(true);
         assert_eq!(restarted.listed(now), Some(HOST_PORT_GRACE));

@@ -25,7 +25,7 @@ enum Frontend {
 pub(super) struct UdpFrontends(BTreeMap<Frontend, BTreeSet<SocketAddr>>);
 
 impl UdpFrontends {
-    /// Adds a port of a Service; those of other protocols do not matter.
+    /// Adds a Service port as a frontend. Ports of protocols other than UDP are ignored.
     pub(super) fn service(
         &mut self,
         service: &ServiceInfo,
@@ -49,7 +49,7 @@ impl UdpFrontends {
         }
     }
 
-    /// Adds a host port; those of other protocols do not matter.
+    /// Adds a host port as a frontend. Ports of protocols other than UDP are ignored.
     pub(super) fn host_port(&mut self, port: &HostPort) {
         if port.protocol != Protocol::Udp {
             return;

@@ -1,4 +1,4 @@
-//! What the tunnel devices have in common: they are made when needed, and kept up with their MTU and address.
+//! The logic that the tunnel devices share: each is created when needed, and kept up with its MTU and address.
 //!
 //! It must not know peers.
 
@@ -13,7 +13,7 @@ use crate::kernel::netlink::{Address, Observed, step};
 /// The desired state of a tunnel device.
 pub(super) struct Device<'a> {
     pub(super) name: &'static str,
-    /// The kernel module that it needs.
+    /// The kernel module that the tunnel device needs.
     pub(super) module: &'static str,
     pub(super) request: LinkMessage,
     pub(super) mac: Option<[u8; 6]>,

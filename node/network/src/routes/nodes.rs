@@ -162,7 +162,7 @@ pub(crate) async fn watch_nodes(
     }
 }
 
-/// Remembers a node, or forgets it while it has no network.
+/// Inserts or updates a node's network information, or removes the node if it has none.
 pub(super) fn upsert(nodes: &mut Nodes, node: &Node) {
     let Some(name) = node.metadata.name.clone() else {
         return;

@@ -1,4 +1,4 @@
-//! Which paths may lead to each node, which routes this node needs for those chosen, and why a node cannot be reached.
+//! Plans the routes to other nodes: the candidate paths to each node, the routes that the chosen paths need, and why a node is unreachable.
 //!
 //! Pure. It must not know netlink's messages.
 
@@ -34,7 +34,7 @@ pub(super) enum Source {
 /// The kernel's route to each address of another node, for the addresses that have a route.
 pub(super) type Underlay = BTreeMap<IpAddr, Route>;
 
-/// A way to the pods of a node.
+/// A network path to the pods of another node, such as a direct route or a tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Path {
     /// A direct route via the other node, which shares a link with this node.
@@ -63,7 +63,7 @@ impl Path {
     }
 }
 
-/// A path, and the largest packet of a pod that is known or expected to fit.
+/// A candidate path to another node, with the largest pod packet that is known or expected to fit through it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Candidate {
     pub(super) path: Path,
@@ -94,7 +94,7 @@ pub(super) struct Finding {
 
 pub(super) type Findings = BTreeMap<String, Finding>;
 
-/// Another node.
+/// Another node of the cluster, with the paths over which its pods may be reached.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Peer {
     pub(super) name: String,
@@ -119,7 +119,7 @@ impl Peer {
         all.find(|(ip, _)| ip.is_ipv4() == pods.addr().is_ipv4())
     }
 
-    /// The path that last worked, or else the best.
+    /// Returns the path to this peer that last worked, or else the best candidate.
     pub(super) fn chosen(&self, findings: &Findings) -> Option<Candidate> {
         let found = findings.get(&self.name).and_then(|finding| finding.path);
         let mut all = self.candidates.iter().copied();
@@ -138,8 +138,8 @@ pub(super) struct Plan {
     pub(super) unreachable: Option<NetworkError>,
 }
 
-/// The MTU for new pods: that of the link to other nodes, less a tunnel that every packet takes. Where only some paths are smaller,
-/// the node tells the pod, as any router would.
+/// Returns the MTU for new pods: that of the link to other nodes, minus the overhead of a tunnel if every packet uses it. If only some
+/// paths have a smaller MTU, the node reports that to the pod, as any router would.
 pub(crate) fn pod_mtu(config: &Config, observed: &Observed) -> Option<u32> {
     let named = config
         .interface
@@ -324,8 +324,8 @@ impl Plan {
     }
 }
 
-/// The routes to remove and to add so that, with WireGuard, pods' packets leave by no other device: neither by a route of a former
-/// backend nor by the default route, whatever else fails.
+/// Returns the routes to remove and to add so that, with WireGuard, pod traffic never leaves unencrypted through another device: neither by
+/// a route of a former backend nor by the default route, whatever else fails.
 pub(super) fn clear_text_changes(
     config: &RoutesConfig,
     observed: &Observed,

@@ -25,11 +25,11 @@ const MTUS: [u32; 14] = [
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// Small probes on every path.
+    /// The survey sends small probes over every path, to find those that work.
     Paths,
-    /// Probes of every size on the best path.
+    /// The survey sends probes of every size over the best path, to find its MTU.
     Sizes,
-    /// One probe of the largest size that worked.
+    /// The survey sends one probe of the largest size that worked, to check that the path still works.
     Check,
 }
 

@@ -40,7 +40,7 @@ fn round(node: &Namespace, own: &'static str, nodes: Nodes, source: Source) -> S
 }
 
 #[test]
-fn a_node_that_lost_its_network_is_forgotten() {
+fn node_without_pod_cidr_and_addresses_is_removed_from_the_known_nodes() {
     let mut all = nodes(&[("b", "10.42.1.0/24", "192.0.2.2")]);
     assert_eq!(all.len(), 1);
     let bare = json!({"metadata": {"name": "b"}});

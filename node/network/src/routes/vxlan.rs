@@ -32,7 +32,7 @@ pub(super) fn device(underlay: IpFamily) -> &'static str {
     }
 }
 
-/// What VXLAN puts around a packet, in bytes: IP, UDP, VXLAN and Ethernet headers.
+/// Returns the bytes that VXLAN adds to a packet: the IP, UDP, VXLAN and Ethernet headers.
 pub(super) fn overhead(underlay: IpFamily) -> u32 {
     let ip = if underlay == IpFamily::V4 { 20 } else { 40 };
     ip + 8 + 8 + 14

@@ -176,7 +176,7 @@ impl Found {
     }
 }
 
-/// The configuration of a peer, unless the kernel has it already.
+/// Returns the WireGuard configuration section for a peer, or `None` if the kernel's configuration is already up to date.
 fn section(key: &str, peer: &Peer, found: Option<&Found>, rotate: bool) -> Option<String> {
     let current = found.and_then(|found| found.endpoint);
     let stays = current.is_some() && (!rotate || found.is_some_and(|found| found.has_session));

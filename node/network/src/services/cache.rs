@@ -47,7 +47,7 @@ pub struct ServiceCache {
 /// The sync progress of the Service cache.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Progress {
-    /// Grows with every change of the state.
+    /// A counter that increases with every change of the cached Services and EndpointSlices.
     pub(crate) generation: u64,
     services_listed: bool,
     slices_listed: bool,
@@ -118,7 +118,7 @@ impl ServiceCache {
         self.changed.lock().replace(BTreeSet::new())
     }
 
-    /// The triggers of the changes since the last call.
+    /// Returns and clears the trigger times of the EndpointSlice changes since the last call, for the latency metric.
     pub(crate) fn take_triggers(&self) -> Vec<Trigger> {
         std::mem::take(&mut self.triggers.lock())
     }

@@ -107,7 +107,7 @@ impl Protocol {
     }
 }
 
-/// Namespace and name.
+/// The key of a Service or an EndpointSlice: its namespace and name.
 pub type Key = (String, String);
 
 /// One port of a Service.
@@ -126,7 +126,7 @@ pub struct Affinity {
     pub timeout_seconds: u32,
 }
 
-/// A Service.
+/// A Service, reduced to the fields that the service proxy and the cluster DNS need.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceInfo {
     pub namespace: String,
@@ -189,7 +189,7 @@ pub struct SlicePort {
     pub port: u16,
 }
 
-/// An EndpointSlice.
+/// An EndpointSlice, reduced to the fields that the service proxy and the cluster DNS need.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SliceInfo {
     pub key: Key,

@@ -30,7 +30,7 @@ pub(crate) struct Snapshot {
     slices: Vec<Arc<SliceInfo>>,
 }
 
-/// A step from one state to another.
+/// One incremental change to the state of Services and EndpointSlices.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Change {
     Service(Arc<ServiceInfo>),

@@ -1,4 +1,4 @@
-//! kube's own calls and watcher through the client, against a master with prepared responses.
+//! Tests that run kube's own calls and watcher through the offline client, against a fake master with prepared responses.
 
 use std::convert::Infallible;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Table tests of admission: a pod and what is known of the node; the reason and the message out.
+//! Table-driven tests of pod admission: each case gives a pod and the node's state, and expects a reason and a message.
 
 use node_core::sysctls::UnsafeSysctls;
 use serde_json::{Value, json};
@@ -289,7 +289,7 @@ fn preempted(priority: i32, bytes: u64) -> String {
 }
 
 #[test]
-fn a_critical_pod_preempts_as_little_as_it_can() {
+fn critical_pod_preempts_as_few_pods_as_possible() {
     let (cluster_critical, node_critical) = (2_000_000_000, 2_000_001_000);
     for (priority, bytes, expected) in [
         (1000, 200, "OutOfmemory"),

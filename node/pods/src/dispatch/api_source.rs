@@ -1,4 +1,4 @@
-//! The pods that the API binds to this node. Mirror pods come the same way, and get no worker.
+//! The source of the pods that the API binds to this node. Mirror pods arrive through it too, but get no worker.
 //!
 //! Upstream: `pkg/kubelet/config/apiserver.go`.
 

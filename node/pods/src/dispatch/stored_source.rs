@@ -1,4 +1,4 @@
-//! The pods that the node has stored, which run until a master has listed the real ones.
+//! The source of the pods that the node has stored for offline use. They run until a master has listed the current pods.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The API server behind the agent's client.
+//! Implements the pod workers' `Api` interface with the agent's API client.
 
 use async_trait::async_trait;
 use futures::StreamExt;

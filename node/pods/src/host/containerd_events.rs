@@ -65,7 +65,7 @@ pub(crate) fn exit_event(id: String) -> Vec<u8> {
     Envelope { event }.encode_to_vec()
 }
 
-/// The container whose first process exited according to the event.
+/// Returns the id of the container whose init process exited, if the containerd event reports such an exit.
 fn ended(envelope: &Envelope) -> Option<String> {
     let exit = TaskExit::decode(envelope.event.as_ref()?.value.as_slice()).ok()?;
     (exit.id == exit.container_id).then_some(exit.container_id)

@@ -1,4 +1,4 @@
-//! The parts of the node's network that need the addresses of pods.
+//! Implements the pod workers' `Network` interface: the parts of the node's network that need the addresses of pods.
 
 use std::sync::Arc;
 

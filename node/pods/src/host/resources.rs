@@ -1,4 +1,4 @@
-//! The node's cgroups and devices.
+//! Implements the pod workers' `Resources` interface with the node's cgroups and devices.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The runtime behind a CRI socket.
+//! Implements the pod workers' `Runtime` interface with the container runtime behind a CRI socket.
 
 use std::time::Duration;
 

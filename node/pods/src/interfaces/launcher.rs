@@ -50,7 +50,7 @@ pub trait Launcher: Send + Sync {
     async fn remove_logs(&self, pod: &Pod);
 }
 
-/// One start of a container.
+/// The inputs of one attempt to start a container.
 pub struct Launch<'a> {
     pub pod: &'a Arc<Pod>,
     pub container: &'a Container,

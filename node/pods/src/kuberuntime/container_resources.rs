@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_are_throttled_only_with_a_factor_and_the_gate() {
+    fn container_memory_is_throttled_only_with_a_throttling_factor_and_the_feature_gate() {
         for (factor, is_on, expected) in [
             (None, true, None),
             (Some(0.5), false, Some("max")),

@@ -53,7 +53,8 @@ fn set(variables: &mut Variables, name: &str, value: String) {
 /// The maximum total size of a pod's environments. Its containers get equal shares, since the runtime keeps each environment in memory.
 const MAX_POD_BYTES: usize = 60 << 20;
 
-/// The bytes that are left for a container's environment and arguments: a small spec can expand to gigabytes.
+/// The remaining size budget of a container's environment and arguments, in bytes. It is needed because a small spec can expand to
+/// gigabytes.
 struct Size(usize);
 
 impl Size {
@@ -359,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn an_environment_that_doubles_itself_is_rejected() {
+    fn environment_that_grows_exponentially_by_self_reference_is_rejected() {
         let env = vec![serde_json::json!({"name": "A", "value": "$(A)$(A)"}); 64];
         let container =
             serde_json::from_value(serde_json::json!({"env": env})).expect("a container");
@@ -374,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn each_invalid_byte_of_a_value_is_replaced() {
+    fn each_invalid_utf8_byte_of_an_env_value_is_replaced() {
         assert_eq!(text_of(b"a\xe2\x82b\xc3\xa4"), "a\u{fffd}\u{fffd}b\u{e4}");
     }
 }

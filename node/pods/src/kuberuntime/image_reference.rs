@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_validated_as_by_the_kubelet() {
+    fn image_names_are_validated_as_by_the_kubelet() {
         let hex = "ab".repeat(32);
         for (image, verdict) in [
             ("busybox", Ok(())),

@@ -66,7 +66,7 @@ pub(crate) fn dns_config(pod: &Pod, dns: &ClusterDns) -> DnsConfig {
     config
 }
 
-/// The messages of Events about what [`dns_config`] leaves out.
+/// Returns the Event messages about the DNS settings that [`dns_config`] omits because they exceed a limit.
 pub(crate) fn exceeded_limits(pod: &Pod, dns: &ClusterDns) -> Vec<String> {
     let (wanted, applied) = (unlimited(pod, dns), dns_config(pod, dns));
     let mut messages = Vec::new();

@@ -19,7 +19,7 @@ pub struct SandboxInputs<'a> {
     pub(crate) users: &'a cri::UserNamespace,
 }
 
-/// The sandbox to create for the `attempt`th time.
+/// Builds the CRI configuration of the pod's sandbox for the creation attempt number `attempt`.
 pub(crate) fn sandbox_config(
     pod: &Pod,
     attempt: u32,

@@ -51,7 +51,7 @@ impl Mappings {
     }
 }
 
-/// Why a pod got no range, in the kubelet's words.
+/// The reason why no user id range could be allocated for a pod, with the kubelet's message.
 #[derive(Debug, thiserror::Error)]
 pub enum AllocateError {
     #[error("could not find an empty slot to allocate a user namespace")]
@@ -90,7 +90,7 @@ impl UserIds {
         }
     }
 
-    /// The pod's range: the one it has, or a free one.
+    /// Returns the pod's user id range, allocating a free range if it has none yet.
     pub(crate) fn allocate(&self, uid: &str) -> Result<cri::UserNamespace, AllocateError> {
         let mut used = self.used.lock();
         let first = match used.get(uid) {

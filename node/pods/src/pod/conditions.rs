@@ -298,7 +298,7 @@ mod tests {
     use crate::observed::Sandbox;
 
     #[test]
-    fn a_pod_says_why_it_is_not_ready_to_start_containers() {
+    fn ready_to_start_containers_condition_reports_why_it_is_false() {
         for (version, is_ready, expected) in [
             (
                 KubernetesVersion::V1_37,

@@ -1,4 +1,4 @@
-//! Table tests of the decision: a pod and what is observed of it, in short notation; the steps as text.
+//! Table-driven tests of `decide`: each case gives a pod and its observed state in a short notation, and expects the actions as text.
 
 use k8s_openapi::api::core::v1::Pod;
 use node_core::backoff::Backoff;
@@ -30,7 +30,8 @@ fn sandbox(ready: bool) -> Sandbox {
     }
 }
 
-/// `name state`: state is `running`, `created` or an exit code, ended at second 100.
+/// Builds an observed container from the notation `NAME STATE`. The state is `running`, `created`, or the exit code of a container that
+/// ended at second 100.
 fn container(notation: &str) -> Container {
     let (name, state) = notation.split_once(' ').expect("name state");
     let state_and_code = match state {

@@ -12,7 +12,7 @@ use tokio::sync::{Notify, watch};
 #[derive(Debug, Clone)]
 pub struct Desired {
     pub pod: Arc<Pod>,
-    /// The object or the manifest is gone: whatever still runs must end.
+    /// Whether the pod's API object or manifest is gone, so that everything that still runs must be stopped.
     pub gone: bool,
     /// Whether the pod is confirmed to exist. While it is known only from its checkpoint it may have been deleted, so nothing of it is
     /// started.
@@ -45,7 +45,7 @@ impl Desired {
         }
     }
 
-    /// Whether the pod shall end and disappear.
+    /// Returns whether the pod is to be terminated and removed from the node.
     pub(super) fn ending(&self) -> bool {
         self.gone || self.pod.metadata.deletion_timestamp.is_some()
     }
@@ -60,7 +60,7 @@ impl Desired {
         seconds.fold(own, i64::min)
     }
 
-    /// Whether nothing of the pod may start.
+    /// Returns whether the pod is being stopped, so that none of its containers may start.
     pub(super) fn stopping(&self) -> bool {
         self.ending()
             || self.termination.is_some()
@@ -72,7 +72,7 @@ impl Desired {
 /// The progress that a pod's worker reports.
 #[derive(Debug, Default)]
 pub struct Progress {
-    /// Nothing of the pod runs or will run.
+    /// Whether all of the pod has stopped, and nothing of it will run again.
     pub stopped: bool,
     /// Whether the pod is deleted and its containers have ended, even if the runtime fails to stop its sandbox.
     pub(crate) containers_ended: bool,
@@ -89,7 +89,7 @@ pub struct Progress {
 pub struct Wakers {
     /// Notified when the pod has changed in the runtime.
     pub runtime: Arc<Notify>,
-    /// An object that the pod refers to has changed.
+    /// Notified when an API object that the pod refers to has changed.
     pub objects: Arc<Notify>,
     /// The API object to which the status is written, updated with every change: the pod itself, or the mirror of a static pod.
     pub(crate) object: watch::Sender<Option<Arc<Pod>>>,

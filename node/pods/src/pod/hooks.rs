@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 use crate::interfaces::Dependencies;
 use crate::probes::http_get::{GetError, Target};
 
-/// How long a hook may take where nothing else limits it.
+/// The timeout of a lifecycle hook that no other deadline limits.
 const TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// Why a hook failed.

@@ -53,7 +53,7 @@ impl Observer {
         }
     }
 
-    /// Sandboxes and containers as they are now.
+    /// Reads the pod's current sandboxes and containers from the runtime.
     pub(crate) async fn observe(
         &mut self,
     ) -> Result<(Vec<Sandbox>, Vec<Container>), tonic::Status> {
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_container_counts_until_its_successor_has_run() {
+    fn externally_removed_container_stays_observed_as_exited_until_its_replacement_has_run() {
         use State::{Created, Exited, Running};
         check(&[&[(0, Running)], &[]], "0 Exited 137");
         check(&[&[(0, Exited)], &[], &[]], "0 Exited 0");

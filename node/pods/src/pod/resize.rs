@@ -1,5 +1,5 @@
-//! A change of a running pod's resources (KEP-1287): which containers are updated in place, which are restarted, and what is
-//! reported. Pure; `act` does it.
+//! Decides an in-place resize of a running pod (KEP-1287): which containers are updated in place, which are restarted, and what is
+//! reported. Pure; the submodule `act` applies the decisions.
 //!
 //! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_manager.go`.
 
@@ -28,7 +28,7 @@ pub(super) const PENDING: &str = "PodResizePending";
 /// Condition: the pod's new resources are not set for all of its containers yet.
 pub(super) const IN_PROGRESS: &str = "PodResizeInProgress";
 
-/// A container's amounts: where it has no limit, it has that of its pod.
+/// Returns a container's effective requests and limits. Where the container has no limit, the pod-level limit applies.
 fn effective(own: Option<&ResourceRequirements>, pod: Option<&ResourceRequirements>) -> Amounts {
     let [mut own, pod] = [own, pod].map(|r| r.map(amounts).unwrap_or_default());
     if own.limits.cpu == 0 {
@@ -268,7 +268,7 @@ fn named(containers: &[Spec]) -> Vec<ContainerResources<'_>> {
     found
 }
 
-/// An event's text: what happened, then the resources as JSON.
+/// Formats the message of a resize Event: what happened, followed by the pod's resources as JSON.
 fn event(what: &str, pod: &Pod, generation: i64, error: Option<&str>) -> String {
     let summary = Summary {
         init_containers: named(spec::init_containers(pod)),

@@ -38,7 +38,7 @@ fn latest<'a>(pod: &'a Pod, observed: &'a Observed) -> impl Iterator<Item = &'a 
     spec::all_containers(pod).filter_map(|c| observed.latest(&c.name))
 }
 
-/// How often all containers were restarted, a restart that is due included.
+/// Returns the number of restarts of all the pod's containers, including a restart that is due.
 pub(super) fn count(pod: &Pod, observed: &Observed) -> u32 {
     let after = |c: &Container| {
         let is_due = is_trigger(pod, c) && !observed.intents.replaced.contains(&c.id);
@@ -61,7 +61,7 @@ pub(super) fn decide(pod: &Pod, observed: &Observed) -> Vec<Action> {
     kills
 }
 
-/// Whether a restart is due, and its first container not created yet.
+/// Returns whether a restart of all containers is due and its first container has not been created yet.
 pub(super) fn is_restarting(pod: &Pod, observed: &Observed) -> bool {
     observed.pod_restarts > 0 && latest(pod, observed).all(|c| observed.is_before_restart(c))
 }

@@ -1,4 +1,4 @@
-//! A pod's status for the API out of what is observed of it, in the kubelet's words. Pure; the clock is an argument.
+//! Computes a pod's API status from its observed state, with the kubelet's reasons and messages. Pure; the clock is an argument.
 //!
 //! Upstream: `pkg/kubelet/kubelet_pods.go`.
 

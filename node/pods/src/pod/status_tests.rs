@@ -1,4 +1,5 @@
-//! Table tests of the status: what is observed in, phase, states and conditions out as text.
+//! Table-driven tests of a pod's status: each case gives the observed state, and expects the phase, container states and conditions as
+//! text.
 
 use expect_test::{Expect, expect};
 use node_core::waiting::Waiting;
@@ -186,7 +187,7 @@ fn crash_loop_keeps_the_pod_running() {
     );
 }
 
-/// This matters because the scheduler gives a failed pod's resources to other pods.
+/// Checks that a pod is not Failed while one of its containers runs, because the scheduler gives a failed pod's resources to other pods.
 #[test]
 fn pod_is_not_failed_while_one_of_its_containers_runs() {
     let spec = json!({"containers": [{"name": "a"}, {"name": "b"}]});

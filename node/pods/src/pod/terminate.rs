@@ -72,7 +72,7 @@ impl Worker {
         Next::Done
     }
 
-    /// Ends a pod that has run to its end, or must not run any longer; its object and its logs stay.
+    /// Finishes a pod that has run to completion or must not run any longer. Its API object and its logs are kept.
     pub(super) async fn finish(&mut self, pod: &Arc<Pod>) -> Next {
         if self.observed.finished {
             return Next::Wait(None);

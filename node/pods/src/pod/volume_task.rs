@@ -24,14 +24,14 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 struct State {
-    /// The number of the last request that was attempted.
+    /// The sequence number of the last request to mount or refresh the volumes that was attempted.
     attempted: u64,
     mounted: Option<Arc<Mounted>>,
 }
 
 /// The task that mounts a pod's volumes and keeps them current. Dropping this ends the task, but unmounts nothing.
 pub(super) struct VolumeTask {
-    /// The pod, and the number of the request.
+    /// The channel of requests to mount or refresh the volumes, each with the pod and a sequence number.
     requests: watch::Sender<(Arc<Pod>, u64)>,
     state: watch::Receiver<State>,
     task: AbortOnDropHandle<()>,
@@ -63,7 +63,7 @@ impl VolumeTask {
             .send_modify(|request| *request = (pod.clone(), request.1 + 1));
     }
 
-    /// Waits a short time for the last [`Self::refresh`].
+    /// Returns a future that waits, for a short time at most, until the last [`Self::refresh`] of the volumes is done.
     pub(super) fn refreshed(&self) -> impl Future<Output = ()> + Send + use<> {
         let (mut state, wanted) = (self.state.clone(), self.requests.borrow().1);
         async move {

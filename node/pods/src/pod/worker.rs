@@ -43,7 +43,7 @@ const KILL_RETRY: Retry = Retry::new(2000, 10);
 /// cleanup.
 const CLEAN_UP_RETRY: Retry = Retry::new(2000, 32);
 
-/// A wait was abandoned, because the pod has to stop.
+/// The error that a wait was abandoned because the pod has to stop.
 pub(super) struct Interrupted;
 
 /// What the worker does after one round.
@@ -76,7 +76,7 @@ pub struct Worker {
     pub(super) is_recorded: bool,
     pub(super) pulls: PullBackoff,
     pub(super) volumes: Option<VolumeTask>,
-    /// Whether something has changed that a volume may show.
+    /// Whether the content of the pod's volumes may be outdated and needs a refresh.
     pub(super) volumes_are_stale: bool,
     /// The pod's runtime handler and user namespace, once they are known.
     pub(super) isolation: Option<Isolation>,

@@ -47,7 +47,7 @@ pub struct ProbeCounts {
     pub pod: String,
     pub pod_uid: String,
     pub container: String,
-    /// `Startup`, `Liveness`, `Readiness`.
+    /// The type of the probe: `Startup`, `Liveness` or `Readiness`.
     pub probe: &'static str,
     pub successful: u64,
     pub failed: u64,
@@ -55,20 +55,20 @@ pub struct ProbeCounts {
     pub times: Durations,
 }
 
-/// Pod's uid, container, probe.
+/// The key of a probe's counts: the pod's uid, the container's name and the probe's type.
 type Key = (String, String, &'static str);
 
 /// The probe counts of the whole process, which has one page of metrics. Each entry has the number of probes that use it, since a container
 /// and its replacement may both do so for a moment.
 static COUNTS: Mutex<BTreeMap<Key, (ProbeCounts, usize)>> = Mutex::new(BTreeMap::new());
 
-/// All counts, in order.
+/// Returns the result counts of all running probes, in order.
 pub fn probe_counts() -> Vec<ProbeCounts> {
     let counts = COUNTS.lock();
     counts.values().map(|(counts, _)| counts.clone()).collect()
 }
 
-/// Counts the results of one probe while it lives.
+/// Counts the results of one probe for the metrics, until it is dropped.
 pub(super) struct Counter(Key);
 
 impl Counter {
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_live_as_long_as_a_probe() {
+    fn probe_counts_are_removed_when_their_probe_ends() {
         let pod =
             serde_json::json!({"metadata": {"name": "p", "namespace": "n", "uid": "counted"}});
         let pod: Pod = serde_json::from_value(pod).expect("a pod");

@@ -33,7 +33,7 @@ pub enum GrpcHealthError {
     Call(tonic::Status),
 }
 
-/// The status that the service reports.
+/// Calls the gRPC health check of `service`, and returns the serving status that it reports.
 pub async fn check(
     host: &str,
     port: u16,

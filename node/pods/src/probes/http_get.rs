@@ -73,7 +73,7 @@ enum RequestError {
 #[derive(Debug)]
 pub struct Response {
     pub status: u16,
-    /// At most [`BODY_LIMIT`] bytes.
+    /// The response body, truncated to [`BODY_LIMIT`] bytes.
     pub body: String,
     /// The `Location` of a redirect.
     location: Option<String>,

@@ -1,7 +1,7 @@
-//! When a probe is due. Pure.
+//! Computes when a probe is due. Pure.
 //!
-//! A probe runs at its container's start plus its delay plus whole periods, whenever the agent itself has started. Probes that were
-//! spread over the period therefore stay so after a restart. The kubelet gets that spread from a random offset.
+//! A probe runs at its container's start plus its delay plus whole periods, regardless of when the agent started. Probes that were spread
+//! over the period therefore stay spread after a restart. The kubelet gets that spread from a random offset.
 
 use std::time::Duration;
 

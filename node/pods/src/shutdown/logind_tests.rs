@@ -53,7 +53,7 @@ async fn released(mut lock: UnixStream) {
 }
 
 #[tokio::test]
-async fn the_lock_is_held_until_the_pods_have_stopped_and_taken_again_after_a_cancellation() {
+async fn inhibitor_lock_is_held_until_pods_have_stopped_and_retaken_if_shutdown_is_cancelled() {
     let (logind, bus) = connect().await;
     let is_preparing = Arc::new(AtomicBool::new(false));
     let (sender, mut locks) = mpsc::unbounded_channel();

@@ -1,4 +1,4 @@
-//! Which pods stop when at a shutdown, with how much time, and which of them stay on the node. Pure.
+//! Plans a graceful node shutdown: the order in which pods stop, their grace periods, and which of them stay on the node. Pure.
 //!
 //! Upstream: `pkg/kubelet/nodeshutdown/nodeshutdown_manager.go`, which leaves every pod Failed (ADR 0075).
 
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_stay_unless_they_are_replaced_or_must_not_run_again() {
+    fn pods_restart_after_a_reboot_unless_they_are_replaced_or_must_not_run_again() {
         // The controller, the restart policy, and whether it stays on any node and on the last master.
         let cases = [
             (None, "Always", [true, true]),

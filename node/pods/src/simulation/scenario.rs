@@ -1,4 +1,4 @@
-//! Draws pods and what happens to them from the seed. Then the faults end in stages, and after each the node must settle.
+//! Generates random pods and events from the seed. The faults then end in stages, and after each stage the node must converge.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ enum Event {
     Resize,
     Delete,
     ForceDelete,
-    /// A forced deletion, and a new pod with the same name or claim.
+    /// The pod is force-deleted, and a new pod with the same name or claim is created.
     Replace,
     Evict,
     ToggleMasters,

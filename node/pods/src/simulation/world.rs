@@ -47,7 +47,7 @@ pub(super) struct Process {
     pub has_completed: bool,
 }
 
-/// A pod, and what the scenario has done to it.
+/// A simulated pod, with a record of what the scenario has done to it.
 #[derive(Default)]
 pub(super) struct Subject {
     pub pod: Pod,
@@ -83,7 +83,7 @@ pub(super) struct State {
     /// Counts the runs of the agent.
     pub run: u32,
     pub last_id: u32,
-    /// The last event of the scenario, and the calls since then.
+    /// The time of the scenario's last event, and the number of calls since then.
     pub calls: (Instant, u64),
     pub pods: BTreeMap<String, Subject>,
     pub sandboxes: BTreeMap<String, cri::PodSandbox>,

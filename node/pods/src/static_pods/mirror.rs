@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn each_static_pod_has_one_mirror_until_it_has_ended() {
+    fn each_static_pod_has_exactly_one_mirror_pod_until_it_has_ended() {
         let deleted = |grace: i64| {
             let at = "2026-01-01T00:00:00Z";
             json!({"deletionTimestamp": at, "deletionGracePeriodSeconds": grace})

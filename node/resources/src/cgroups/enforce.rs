@@ -1,4 +1,4 @@
-//! Keeps the cgroup tree as it should be: the weights follow the pods, and limits that somebody has changed come back.
+//! Reconciles the cgroup tree: CPU weights follow the pods' requests, and limits that were changed externally are restored.
 //!
 //! Upstream: `pkg/kubelet/cm/node_container_manager_linux.go`, which sets the limits once.
 
@@ -24,7 +24,7 @@ const PERIOD: Duration = Duration::from_secs(30);
 const SETTLE: Duration = Duration::from_millis(200);
 const FIX: &str = "check that /sys/fs/cgroup is writable, and with the systemd driver that `systemctl status` responds";
 
-/// What the enforcement of limits needs from the rest of the agent.
+/// The parts of the agent that the enforcement of cgroup limits depends on.
 pub struct Dependencies {
     pub config: Arc<AgentConfig>,
     pub cri: Cri,

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_cgroups_that_stay_empty_and_unknown_are_removed() {
+    async fn only_cgroups_of_unknown_pods_that_stay_empty_are_removed() {
         let root = tempfile::tempdir().expect("a directory");
         let paths = [
             "pids/kubepods/besteffort/podleaked/c",

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn signals_are_skipped_and_errors_keep_their_name() {
+    async fn systemd_client_skips_dbus_signals_and_keeps_the_names_of_errors() {
         let path = "/org/freedesktop/systemd1";
         let call = Message::method_call(path, "StopUnit").build(&()).unwrap();
         let signal = Message::signal(path, "org.freedesktop.systemd1.Manager", "UnitNew");

@@ -1,4 +1,4 @@
-//! What is reserved for the system and for Xebec, and so withheld from pods. Pure except for [`pid_capacity`].
+//! Computes the resources that are reserved for the system and for Xebec, and so withheld from pods. Pure except for [`pid_capacity`].
 //!
 //! Upstream: `pkg/kubelet/cm/node_container_manager_linux.go`, which has no defaults.
 
@@ -210,7 +210,7 @@ mod tests {
         }
     }
 
-    /// The expected values are those in the table of docs/resources.md.
+    /// Checks the default memory reservation for machines of several sizes against the table in docs/resources.md.
     #[test]
     fn default_reservation_grows_with_the_machine_and_leaves_half_for_pods() {
         for (memory, agent, master) in [

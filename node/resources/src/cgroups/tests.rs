@@ -1,4 +1,4 @@
-//! The cgroupfs driver on both kinds of trees, as plain directories.
+//! Tests of the cgroupfs driver on cgroup v1 and v2 trees, which are simulated by plain directories.
 
 use node_core::config::KubeletConfig;
 use serde_json::{Value, json};
@@ -98,7 +98,7 @@ async fn kubepods_cgroup_is_limited_to_the_unreserved_resources() {
 }
 
 #[tokio::test]
-async fn limits_can_be_turned_off() {
+async fn cgroup_limits_can_be_turned_off() {
     let config = KubeletConfig {
         enforce_node_allocatable: Vec::new(),
         pod_pids_limit: Some(-1),
@@ -150,7 +150,7 @@ async fn raised_cgroup_limits_are_restored_and_lowered_limits_stay() {
 }
 
 #[tokio::test]
-async fn a_new_memory_limit_waits_until_the_pods_fit() {
+async fn new_cgroup_memory_limit_is_applied_only_once_the_usage_of_the_pods_fits() {
     for node in Node::both() {
         node.use_memory("/kubepods", 880 * MI, 0);
         let outcome = node.cgroups.restore_shared(0, Lower::Raise).await;
@@ -177,7 +177,7 @@ async fn pod_of_the_other_cgroup_driver_keeps_its_cgroup() {
 }
 
 #[tokio::test]
-async fn a_pod_is_throttled_only_with_a_factor_and_the_gate() {
+async fn pod_memory_is_throttled_only_with_a_throttling_factor_and_the_feature_gate() {
     let resources = json!({"requests": {"memory": "10Mi"}, "limits": {"memory": "30Mi"}});
     let spec = json!({"containers": [{"name": "c"}], "resources": resources});
     let pod = json!({"metadata": {"uid": "a"}, "spec": spec});

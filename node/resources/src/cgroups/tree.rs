@@ -13,7 +13,7 @@ const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
 #[derive(Debug, Clone)]
 pub(super) struct Tree {
     pub(super) root: PathBuf,
-    /// Whether it is cgroup v2.
+    /// Whether the tree is the unified hierarchy of cgroup v2.
     pub(super) unified: bool,
     /// The controllers from [`CONTROLLERS`] that the kernel has.
     controllers: Vec<&'static str>,

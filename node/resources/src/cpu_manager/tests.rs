@@ -1,4 +1,4 @@
-//! The static policy on machines that are made up.
+//! Tests of the CPU manager's static policy on synthetic CPU topologies.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -90,7 +90,7 @@ fn whole_sockets_and_cores_are_assigned_first() {
 }
 
 #[test]
-fn the_topology_comes_from_sysfs() {
+fn cpu_topology_is_read_from_sysfs() {
     let sysfs = tempfile::tempdir().unwrap();
     for cpu in 0..8 {
         let directory = sysfs.path().join(format!("cpu/cpu{cpu}/topology"));
@@ -194,7 +194,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Checks what holds after every step, and returns each container's CPUs.
+/// Asserts the CPU manager's invariants, which must hold after every step, and returns each container's CPUs.
 fn assert_invariants(
     manager: &CpuManager,
     policy: &StaticPolicy,

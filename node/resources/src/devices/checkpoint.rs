@@ -1,4 +1,4 @@
-//! State in a file that is replaced atomically, with the boot in which it was written.
+//! A checkpoint of device state: a file that is replaced atomically and records the boot in which it was written.
 //!
 //! Upstream: `pkg/kubelet/checkpointmanager`.
 

@@ -211,7 +211,7 @@ impl Dra {
         outcome
     }
 
-    /// Notes that a running pod has this claim.
+    /// Records that an already running pod uses this claim.
     pub(super) fn adopt(&self, uid: &str, claim: Claim) {
         let mut claims = self.claims.lock();
         claims.add(uid, claim);

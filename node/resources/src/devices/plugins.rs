@@ -258,7 +258,7 @@ impl DevicePlugins {
         });
     }
 
-    /// Takes the devices of plugins that stay away out of the Node's capacity. Never returns.
+    /// Removes from the Node's capacity the devices of plugins that have been gone for the whole grace period. Never returns.
     pub(super) async fn expire(&self, node: watch::Receiver<Arc<Node>>) {
         let mut capacities = self.capacities();
         loop {

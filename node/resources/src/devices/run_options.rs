@@ -1,4 +1,4 @@
-//! What plugins and drivers add to a container so that it can use its devices. Pure.
+//! The settings that device plugins and DRA drivers add to a container so that it can use its devices. Pure.
 //!
 //! Upstream: `pkg/kubelet/cm/devicemanager/pod_devices.go`.
 

@@ -18,7 +18,7 @@ pub(super) struct Cleanup {
 /// The pending cleanups of evicted pods, keyed by pod uid.
 pub(super) type Cleanups = BTreeMap<String, Cleanup>;
 
-/// Whether the cleanups that are still running will end the shortage.
+/// Returns whether the pending cleanups of evicted pods will free enough to end the shortage.
 pub(super) fn will_end(
     cleanups: &Cleanups,
     shortage: &Shortage,

@@ -1,4 +1,4 @@
-//! Ends a pod as evicted: its Event, its metric, and the order to its worker.
+//! Evicts a pod: records its Event and its metric, and tells its worker to terminate it.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;

@@ -245,7 +245,7 @@ impl Loop {
         }
     }
 
-    /// Whether pods are about to fill the disk, and what the `evicted` one releases will not end the shortage.
+    /// Returns whether pods are about to fill the disk, and the space that the `evicted` pod releases will not end the shortage.
     async fn pods_fill_disk(
         &self,
         signal: Signal,

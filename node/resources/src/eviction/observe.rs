@@ -106,7 +106,7 @@ fn left(all: u64, used: u64) -> Supply {
     Supply { free, all }
 }
 
-/// Returns the one among nested limits that is reached first.
+/// Combines nested limits into the tightest supply: the smallest free amount and the smallest capacity among them.
 fn scarcest<const N: usize>(limits: [Option<Supply>; N]) -> Option<Supply> {
     limits.into_iter().flatten().reduce(|a, b| Supply {
         free: a.free.min(b.free),

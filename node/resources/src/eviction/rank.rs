@@ -13,7 +13,7 @@ use node_core::thresholds::{Resource, quantity};
 
 use super::rules::{Kind, Shortage};
 
-/// A pod, and what it uses of the resource that is short.
+/// A candidate for eviction: a pod, with its usage of the scarce resource.
 #[derive(Debug, Clone)]
 pub(super) struct Candidate {
     pub(super) pod: Arc<Pod>,

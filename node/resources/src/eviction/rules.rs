@@ -132,7 +132,7 @@ impl Rules {
         }
     }
 
-    /// Whether the node condition is True: from when a threshold is met until the transition period after.
+    /// Returns whether the node's pressure condition is True: while a threshold is met, and for the transition period afterwards.
     pub(super) fn is_under_pressure(&self, now: Instant) -> bool {
         let is_recent = |at| now.duration_since(at) < self.transition_period;
         self.all.iter().any(|rule| rule.met_since.is_some()) || self.last_met.is_some_and(is_recent)

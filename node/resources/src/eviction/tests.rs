@@ -19,7 +19,7 @@ use crate::stats::volumes::Size;
 
 const MIB: u64 = 1 << 20;
 
-/// The rules of a node with 100 000 MiB of everything, and its clock.
+/// A test node with 100 000 MiB of every resource: its eviction rules and its clock.
 struct Node {
     rules: Rules,
     start: Instant,
@@ -56,7 +56,7 @@ impl Node {
 }
 
 #[test]
-fn a_condition_outlasts_its_threshold_by_the_transition_period() {
+fn pressure_condition_stays_true_for_the_transition_period_after_the_shortage_ends() {
     for signal in [Signal::Memory, Signal::AllocatableMemory] {
         let rows = [
             (0, 100, false, None),
@@ -93,7 +93,7 @@ fn a_soft_threshold_must_be_met_for_all_of_its_grace_period() {
 }
 
 #[test]
-fn minimum_reclaim_counts_once_a_threshold_was_met() {
+fn minimum_reclaim_applies_only_after_an_eviction_threshold_was_met() {
     let node = Node::new(Pressure::Disk, false, |config| {
         config.eviction_minimum_reclaim = "nodefs.available=500Mi".parse().unwrap();
     });
@@ -108,7 +108,7 @@ fn minimum_reclaim_counts_once_a_threshold_was_met() {
 }
 
 #[test]
-fn a_master_keeps_space_for_the_store_without_any_threshold() {
+fn master_keeps_resources_free_for_the_store_even_without_eviction_thresholds() {
     let node = |is_master| {
         Node::new(Pressure::Disk, is_master, |c| {
             c.eviction_hard = Thresholds::default()
@@ -132,7 +132,8 @@ fn node_with_steady_usage_is_observed_rarely() {
 }
 
 proptest! {
-    /// This holds whenever the leak begins, for any rate up to the assumed rate.
+    /// Checks that a memory leak is detected soon after it crosses the threshold, whenever it begins and for any rate up to the assumed
+    /// rate.
     #[test]
     fn memory_leak_is_detected_soon_after_it_crosses_the_threshold(
         free in 1200..50_000u64,
@@ -225,7 +226,7 @@ fn pods_are_evicted_in_the_kubelets_order() {
 }
 
 #[test]
-fn the_message_names_the_containers_above_their_requests() {
+fn eviction_message_names_the_containers_that_exceed_their_requests() {
     let asks = |name: &str| json!({"name": name, "resources": {"requests": {"memory": "64Mi"}}});
     let spec = json!({"containers": [asks("a"), asks("b"), {"name": "c"}]});
     let mut victim = Candidate::new(pod("p", spec), 0);
@@ -264,7 +265,7 @@ fn storage(pod: &Arc<Pod>, [volume, a, b]: [u64; 3]) -> Storage {
 }
 
 #[test]
-fn a_pod_is_ranked_by_its_files_on_the_filesystem_that_is_short() {
+fn pod_is_ranked_for_eviction_by_its_usage_of_the_filesystem_that_is_low_on_space() {
     let storage = storage(&pod("p", json!({})), [1, 2, 4]);
     let used = |resource, device| storage.candidate(resource, Some(device)).used;
     assert_eq!([1, 2].map(|d| used(Resource::Disk, d)), [MIB, 6 * MIB]);
@@ -272,7 +273,7 @@ fn a_pod_is_ranked_by_its_files_on_the_filesystem_that_is_short() {
 }
 
 #[test]
-fn each_limit_of_a_pod_is_enforced() {
+fn each_ephemeral_storage_limit_of_a_pod_is_enforced() {
     let limited =
         |name: &str| json!({"name": name, "resources": {"limits": {"ephemeral-storage": "5Mi"}}});
     let volumes =
@@ -329,7 +330,7 @@ fn wait_for_cleanup_ends_early_only_if_pods_are_about_to_fill_the_disk() {
 }
 
 #[test]
-fn evicted_pods_count_together_until_they_are_cleaned_up_or_stuck() {
+fn pending_cleanups_of_evicted_pods_count_against_the_shortage_until_done_or_stuck() {
     let now = Instant::now();
     let deadline = now + Duration::from_secs(30);
     let cleanup = || cleanups::Cleanup {

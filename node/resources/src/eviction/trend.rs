@@ -84,7 +84,7 @@ impl Trend {
         Interval { earliest, latest }
     }
 
-    /// Whether `left` will be gone before a pod has ended gracefully.
+    /// Returns whether, at the current rate, the amount `left` will be used up before a pod can terminate gracefully.
     pub(super) fn exhausts(&self, left: u64) -> bool {
         self.rate.saturating_mul(TERMINATION_SECONDS) > left
     }

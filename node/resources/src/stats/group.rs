@@ -43,7 +43,7 @@ pub struct CpuStats {
     pub throttled: u64,
 }
 
-/// Memory by what it is used for.
+/// The memory statistics of a cgroup, broken down by use.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Memory {
     pub usage: u64,
@@ -142,7 +142,7 @@ impl Group {
         })
     }
 
-    /// Quota, period and shares.
+    /// Returns the cgroup's CPU quota, CFS period and CPU shares.
     fn cpu_limits(&self) -> (Option<u64>, u64, u64) {
         if let Some(max) = text(&self.cpu.join("cpu.max")) {
             let (quota, period) = max.split_once(' ').unwrap_or((&max, ""));

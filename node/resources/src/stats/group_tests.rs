@@ -1,4 +1,4 @@
-//! cgroup v1 and v2, as plain files.
+//! Tests of reading statistics from cgroup v1 and v2, which are simulated by plain files.
 
 use std::path::Path;
 

@@ -158,7 +158,8 @@ mod tests {
         }
     }
 
-    /// The test has a container that restarted, an init container that ended, and a former pod of the same name.
+    /// Checks the list of running containers with a container that restarted, an init container that ended, and a former pod of the same
+    /// name.
     #[test]
     fn ended_containers_are_omitted_and_none_is_listed_twice() {
         let known = ["uid-old", "uid-new", "uid-gone"].map(pod);

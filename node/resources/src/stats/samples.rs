@@ -25,7 +25,7 @@ pub const NODE: &str = "";
 /// The system container of all pods together.
 pub const PODS: &str = "pods";
 
-/// Counters at a moment.
+/// A sample of the CPU time counters at one moment.
 #[derive(Debug, Clone, Default)]
 pub struct Sample {
     pub at: Timestamp,
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn samples_do_not_pile_up() {
+    fn number_of_stored_cpu_samples_is_bounded() {
         let samples = Samples::default();
         for seconds in 0..100 {
             samples.keep(sample(seconds, 0));

@@ -127,7 +127,7 @@ impl Usage {
         }
     }
 
-    /// CPU time now, and at an earlier moment to measure from.
+    /// Returns two samples of CPU time from which usage rates are computed: the current one and an earlier baseline.
     pub async fn measured(&self, provider: &Provider) -> (Sample, Sample) {
         let now = self.sample();
         provider.samples.keep(now.clone());

@@ -56,7 +56,7 @@ pub struct Volume {
     pub name: String,
     /// The PersistentVolumeClaim behind it.
     pub claim: Option<String>,
-    /// Whether it counts as the pod's ephemeral storage.
+    /// Whether the volume counts towards the pod's ephemeral storage.
     pub ephemeral: bool,
     pub path: PathBuf,
     pub disk: Option<Filesystem>,
@@ -69,7 +69,7 @@ pub struct Volume {
 /// The time at which a directory was measured, and the resulting size.
 type Measurement = (Instant, Option<Size>);
 
-/// Sizes by directory.
+/// A cache of measured disk usage, by directory.
 #[derive(Debug, Clone, Default)]
 pub struct Sizes(Arc<Mutex<HashMap<PathBuf, Measurement>>>);
 
@@ -198,7 +198,7 @@ impl Sizes {
     }
 }
 
-/// All files below a directory on its own filesystem, itself included. A file with several names counts once.
+/// Measures the disk usage of a directory and everything below it on the same filesystem. A file with several hard links counts once.
 pub fn size_of(directory: &Path) -> Size {
     let Ok(top) = std::fs::symlink_metadata(directory) else {
         return Size::default();
@@ -233,7 +233,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn volumes_are_found_and_counted_once_a_minute() {
+    async fn pod_volumes_are_found_and_their_size_is_measured_once_a_minute() {
         let directory = tempfile::tempdir().expect("a directory");
         let data = directory
             .path()

@@ -60,7 +60,7 @@ pub struct Descriptor {
     pub digest: String,
 }
 
-/// A container, or a sandbox.
+/// containerd's record of a container or a sandbox.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Container {
     #[prost(string, tag = "1")]
@@ -87,7 +87,7 @@ struct Task {
     status: i32,
 }
 
-/// A blob that is being written.
+/// A blob that containerd is still writing to its content store.
 #[derive(Clone, PartialEq, Message)]
 struct Ingest {
     #[prost(string, tag = "3")]

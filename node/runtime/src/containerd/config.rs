@@ -229,7 +229,7 @@ pub(super) enum Plugins {
     WithoutCri,
 }
 
-/// The configuration file.
+/// Renders containerd's configuration file as text.
 pub(super) fn render(config: &Table, state: &Path, plugins: Plugins) -> String {
     let mut config = config.clone();
     config.insert("state".into(), path_value(state));
@@ -294,7 +294,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn long_data_directory_is_refused() {
+    fn data_directory_that_is_too_long_for_the_containerd_socket_path_is_rejected() {
         let error = paths(&format!("/{}", "d".repeat(100))).expect_err("too long");
         assert!(error.to_string().contains("at most 107"), "{error}");
     }

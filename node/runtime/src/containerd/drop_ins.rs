@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn the_search_leaves_out_exactly_the_broken_files() {
+    fn search_for_drop_ins_that_break_containerd_leaves_out_exactly_the_broken_files() {
         let files = ["a", "b", "c"].map(|name| file(name, ""));
         let admitted = |search: &Search| -> Vec<DropIn> {
             let all = files.iter().cloned();

@@ -68,7 +68,7 @@ fn with_transparent_huge_pages<T>(spawn: impl FnOnce() -> T) -> T {
     child
 }
 
-/// Whether a containerd binary runs on this machine at all.
+/// Checks that a containerd binary can run on this machine at all.
 pub(super) async fn try_program(program: &Path) -> Result<(), ContainerdError> {
     let mut command = Command::new(program);
     let output = command.arg("--version").kill_on_drop(true).output().await;

@@ -1,4 +1,4 @@
-//! The node's parts together on the machine's own containerd: images, pods, network, Service, DNS, and deaths.
+//! Integration tests of the node's parts on the machine's own containerd: images, pods, the network, a Service, DNS, and killed processes.
 //!
 //! Everything happens in a network namespace and a temporary directory of its own.
 
@@ -452,7 +452,7 @@ async fn road(agent_dir: PathBuf) {
     agent.stop().await;
 }
 
-/// Ends what a failed test leaves behind.
+/// A guard that cleans up what a failed test leaves behind.
 struct Cleanup(PathBuf);
 
 impl Drop for Cleanup {
@@ -498,7 +498,7 @@ fn two_pods_talk_through_a_service_and_outlive_containerd() {
 }
 
 #[test]
-fn containers_that_containerd_cannot_load_block_nothing() {
+fn containers_that_containerd_cannot_load_do_not_block_the_runtime() {
     on_a_node(lose_containers);
 }
 

@@ -179,7 +179,7 @@ pub(super) struct Registries {
     text: String,
     /// The text of `hosts.toml`, by the name of its folder.
     hosts: BTreeMap<String, String>,
-    /// The table `registry.configs`.
+    /// The registry credentials, as the table `registry.configs` of containerd's configuration.
     credentials: Table,
     pub(super) problems: Vec<RegistryError>,
     warnings: Vec<String>,

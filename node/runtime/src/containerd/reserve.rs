@@ -1,7 +1,7 @@
-//! A little disk space and a few inodes that are kept for containerd, and given to it piece by piece when the disk is full.
+//! A small reserve of disk space and inodes for containerd, which is released piece by piece when the disk is full.
 //!
-//! containerd must write a file to load a container, and to report that one has exited. Without that the pod that filled the disk
-//! could never be deleted.
+//! containerd must write a file to load a container, and to report that a container has exited. Without the reserve, the pod that filled
+//! the disk could never be deleted.
 
 use std::fs::File;
 use std::io;

@@ -37,7 +37,7 @@ const STARTING_PERIOD: Duration = Duration::from_millis(100);
 /// How long containerd may take to start without CRI, and to remove duplicates.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Why a containerd that still runs must end.
+/// The reason why a running containerd must be restarted.
 enum Restart {
     /// containerd is outdated; the text names the parts that have changed.
     Outdated(String),
@@ -298,7 +298,8 @@ impl Containerd {
         }
     }
 
-    /// Starts containerd without CRI, which is what refuses to start, and removes the containers whose names are taken.
+    /// Starts containerd without its CRI plugin, which refuses to start while container names conflict, and removes the containers with
+    /// duplicate names.
     async fn remove_duplicates(&self) -> Result<(), ContainerdError> {
         let (process, _) = self.spawn(Plugins::WithoutCri)?;
         let repair = async {

@@ -17,7 +17,7 @@ const CREATE_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 pub enum Hold {
     /// CRI may not list all containers yet, so a container could be created twice.
     Containers,
-    /// Layers may be damaged, or the pause image missing.
+    /// Image layers may be damaged, or the pause image may be missing.
     Images,
 }
 

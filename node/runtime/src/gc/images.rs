@@ -1,6 +1,7 @@
-//! Deletes unused images: those beyond the maximum age, and others until the disk has space again.
+//! Image garbage collection: deletes unused images that exceed the maximum age, and further unused images until the disk has enough space
+//! again.
 //!
-//! It spares what `policy` protects, and what a container or an unfinished pod of this node needs.
+//! It keeps the images that `policy` protects, and those that a container or an unfinished pod of this node needs.
 
 use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
@@ -131,7 +132,7 @@ impl Collector {
         }
     }
 
-    /// The ids of the images that unfinished pods name, for containers or as volumes.
+    /// Returns the ids of the images that unfinished pods reference, for containers or as volumes.
     async fn needed_images(&self) -> Result<HashSet<String>, Error> {
         let mut names = BTreeSet::new();
         for pod in self.pods.active() {

@@ -57,7 +57,7 @@ impl Usage {
         unused.collect()
     }
 
-    /// Marks an image as used now, because a pod names it although no container has it.
+    /// Marks an image as used at `now`, because a pod references it although no container uses it.
     pub(super) fn used(&mut self, id: &str, now: Instant) {
         if let Some(record) = self.0.get_mut(id) {
             record.last_used = Some(now);
@@ -65,8 +65,9 @@ impl Usage {
     }
 }
 
-/// Whether the image must stay. `archived` has the names of the images in the folder of archives, which would be imported again.
-/// Other imported images cannot be pulled again, so they go only under disk pressure, when pods would be evicted otherwise.
+/// Returns whether garbage collection must keep the image. `archived` has the names of the images in the folder of archives, which would be
+/// imported again. Other imported images cannot be pulled again, so they are deleted only under disk pressure, when pods would be evicted
+/// otherwise.
 pub(super) fn is_spared(image: &Image, archived: &[String], has_disk_pressure: bool) -> bool {
     let mut names = image.repo_tags.iter().chain(&image.repo_digests);
     image.pinned
@@ -74,7 +75,8 @@ pub(super) fn is_spared(image: &Image, archived: &[String], has_disk_pressure: b
         || !has_disk_pressure && is_irreplaceable(image)
 }
 
-/// Whether the image is pinned, or has a name that no pull gave it: only a pull adds a digest in the repository of a tag.
+/// Returns whether the image is pinned, or has a name that did not come from a pull. A pull is recognized by the digest that only it adds
+/// in the repository of a tag.
 fn is_irreplaceable(image: &Image) -> bool {
     let digests = image.repo_digests.iter();
     let pulled: Vec<&str> = digests.filter_map(|name| name.split('@').next()).collect();
@@ -97,7 +99,8 @@ pub(super) fn used_percent(disk: disk_space::Usage) -> u64 {
     100 - u64::try_from(available).unwrap_or(100)
 }
 
-/// The bytes that must be available again, if the usage has reached the high threshold.
+/// Returns the number of available bytes that image garbage collection must reach, or `None` if the disk usage is below the `high`
+/// threshold.
 pub(super) fn target(disk: disk_space::Usage, high: u8, low: u8) -> Option<u64> {
     let is_full = high < 100 && disk.total > 0 && used_percent(disk) >= high.into();
     is_full.then(|| disk.total / 100 * (100 - u64::from(low.min(100))))
@@ -131,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn under_disk_pressure_only_pinned_images_and_those_of_archives_stay() {
+    fn under_disk_pressure_image_gc_keeps_only_pinned_images_and_those_from_archives() {
         // Whether it stays without pressure, and with it.
         for (tag, digests, pinned, expected) in [
             (
@@ -165,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn images_that_were_not_pulled_are_spared() {
+    fn image_gc_keeps_images_that_were_not_pulled() {
         for (tags, digests, pinned, expected) in [
             ("r:5000/a:1 r:5000/a:2", "r:5000/a@sha256:0", false, false),
             ("", "r/a@sha256:0", false, false),

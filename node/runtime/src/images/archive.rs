@@ -1,13 +1,13 @@
-//! Builds in memory a docker archive with one image that has one file.
+//! Builds, in memory, a docker archive with a single image that contains a single file.
 //!
-//! It must not know what the file is.
+//! This module must not know what the file is.
 
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::pause::Program;
 
-/// The archive of the pause image under a name. The same program gives the same bytes on every machine.
+/// Builds the archive of the pause image, tagged as `name`. The same program gives the same bytes on every machine.
 pub(super) fn pause_archive(name: &str, program: &Program) -> std::io::Result<Vec<u8>> {
     let layer = tar_of(&[("pause", 0o755, &program.elf())])?;
     let config = json!({

@@ -47,7 +47,8 @@ pub(super) struct Provider {
 /// plugin runs, so that many pods run it only once.
 type Cache = Mutex<HashMap<String, Cached>>;
 
-/// The pods that share responses: those of one service account with the same annotations, or those with one token.
+/// A set of pods that share a credential provider's cached responses: the pods of one service account with the same annotations, or the
+/// pods with one token.
 #[derive(PartialEq, Eq, Hash)]
 struct Scope {
     account_uid: String,

@@ -23,7 +23,7 @@ const EXTENSIONS: [&str; 8] = [
 ];
 /// The time after its last change during which an archive may still be being written.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
-/// The time during which a file without an archive's name may be a download that is renamed when it is complete.
+/// How long a file without an archive's extension is assumed to be a download in progress, which is renamed when it is complete.
 const DOWNLOAD_TIME: Duration = Duration::from_secs(10);
 /// The size of the import buffer, which is the capacity of a pipe.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -35,7 +35,7 @@ const MAX_DAMAGED_RETRY_DELAY: Duration = Duration::from_secs(600);
 /// The prefix of the references that containerd gives the blobs of an import while they are written.
 const IMPORT_INGESTS: &str = "tar-";
 
-/// The last import of an archive, which failed.
+/// The record of an archive whose last import failed.
 struct Failure {
     stamp: Stamp,
     backoffs: Backoffs,
@@ -49,7 +49,7 @@ pub(super) struct Importer {
     record: Record,
     /// The failed imports, keyed by the archive's name.
     failures: HashMap<String, Failure>,
-    /// Whether an imported image may lack its name by digest.
+    /// Whether an imported image may still lack its `NAME@DIGEST` name.
     needs_digest_names: bool,
 }
 

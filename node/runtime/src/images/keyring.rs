@@ -50,7 +50,8 @@ pub(super) fn full_name(image: &str) -> String {
     }
 }
 
-/// Host and path of an entry, which may be written as a URL. `/v1/` and `/v2/` mean the whole registry.
+/// Returns the host and path of a registry entry in a Docker configuration, which may be written as a URL. The paths `/v1/` and `/v2/` mean
+/// the whole registry.
 pub(super) fn key(entry: &str) -> String {
     let rest = entry
         .strip_prefix("https://")

@@ -13,7 +13,7 @@ use file_util::atomic_file;
 use super::{ImageError, ImagesConfig};
 use crate::containerd::{Api, Snapshot, ctr};
 
-/// The [`identity`] of each layer whose files are on the disk.
+/// The set of image layers whose files are synced to disk, each by its [`identity`].
 type Synced = BTreeSet<String>;
 
 pub(super) struct Layers {

@@ -64,7 +64,7 @@ impl NodeCredentials {
         self.ask(image, requester, self.read_file(), |_| true).await
     }
 
-    /// The credentials for an image that providers return for the token of the pod's service account.
+    /// Returns the credentials for an image from the providers that use the token of the pod's service account.
     pub(super) async fn of_service_account(
         &self,
         image: &str,

@@ -4,7 +4,8 @@
 //! for them in a loop: on the first two it exits, on the last it reaps every zombie, since in a pod with a shared
 //! process namespace it is init. Blocked signals reach a process 1 although it has no handlers.
 
-/// x86_64: `rt_sigprocmask`, then `rt_sigtimedwait` in a loop; `wait4(-1, NULL, WNOHANG, NULL)` on SIGCHLD.
+/// The pause program's machine code for x86_64: `rt_sigprocmask`, then `rt_sigtimedwait` in a loop, and `wait4(-1, NULL, WNOHANG, NULL)` on
+/// SIGCHLD.
 const X86_64: &str = "\
     b80e000000 31ff 488d3554000000 31d2 41ba08000000 0f05 \
     b880000000 488d3d3e000000 31f6 31d2 41ba08000000 0f05 \
@@ -13,7 +14,7 @@ const X86_64: &str = "\
     b83d000000 83cfff 31f6 ba01000000 4531d2 0f05 85c0 7fe8 ebb6 \
     0240010000000000";
 
-/// The machine code for aarch64, with the same steps as that for x86_64.
+/// The pause program's machine code for aarch64, with the same steps as that for x86_64.
 const AARCH64: &str = "\
     e81080d2 000080d2 81030010 020080d2 030180d2 010000d4 \
     281180d2 e0020010 010080d2 020080d2 030180d2 010000d4 \
@@ -22,10 +23,10 @@ const AARCH64: &str = "\
     882080d2 00008092 010080d2 220080d2 030080d2 010000d4 1f000071 2cffff54 e9ffff17 \
     0240010000000000";
 
-/// The program for one architecture.
+/// The pause program for one CPU architecture.
 #[derive(Debug)]
 pub(super) struct Program {
-    /// The processor's name in image configurations.
+    /// The name of the CPU architecture in image configurations.
     pub(super) architecture: &'static str,
     machine: u16,
     code: &'static str,
@@ -50,7 +51,7 @@ const PROGRAMS: [(&str, Program); 2] = [
     ),
 ];
 
-/// The program for a processor as Rust names it (`std::env::consts::ARCH`).
+/// Returns the pause program for a CPU architecture, given by Rust's name for it (`std::env::consts::ARCH`).
 pub(super) fn program_for(arch: &str) -> Option<Program> {
     PROGRAMS
         .into_iter()
@@ -96,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_program_is_a_whole_elf_file() {
+    fn pause_program_is_a_complete_elf_file_for_every_architecture() {
         for (arch, program) in PROGRAMS {
             let elf = program.elf();
             assert_eq!(&elf[..4], b"\x7fELF", "{arch}");

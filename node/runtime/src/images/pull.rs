@@ -30,7 +30,7 @@ pub use records::PullRecords;
 #[derive(Debug)]
 pub struct PullError {
     pub waiting: Waiting,
-    /// When to try again.
+    /// When to retry the pull.
     pub retry_at: Option<Timestamp>,
 }
 

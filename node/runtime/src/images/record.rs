@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ImageError;
 
-/// An archive's size and time of change, which are compared in place of its content.
+/// An archive's size and modification time, which are compared in place of its content to detect changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Stamp {
     bytes: u64,
@@ -93,7 +93,7 @@ impl Record {
             .insert(archive.to_owned(), Entry { stamp, images });
     }
 
-    /// Forgets archives that are gone.
+    /// Removes the entries of all archives that are not in `archives`.
     pub(super) fn retain(&mut self, archives: &[String]) {
         self.archives.retain(|name, _| archives.contains(name));
     }

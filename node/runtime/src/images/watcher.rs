@@ -92,7 +92,7 @@ fn watch_folder(config: &ImagesConfig) -> Option<DirWatch> {
     DirWatch::new(&dir, WatchFlags::CLOSE_WRITE | WatchFlags::MOVED_TO).ok()
 }
 
-/// The names of the next archives that are complete.
+/// Waits until archives in the folder have been written completely, and returns their names.
 async fn next_archives(folder: Option<&DirWatch>) -> Vec<String> {
     while let Some(folder) = folder
         && let Ok(mut changes) = folder.changes().await

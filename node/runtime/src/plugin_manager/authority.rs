@@ -21,7 +21,7 @@ const PRIORITY_BYTES: usize = 5;
 /// The index of `:authority` in HPACK's static table.
 const AUTHORITY_INDEX: usize = 1;
 const AUTHORITY: &[u8] = b"\x0a:authority";
-/// The shortest host name, as a string of HPACK.
+/// The replacement for `:authority`: the shortest host name, encoded as an HPACK string.
 const REPLACEMENT: &[u8] = b"\x01a";
 
 /// Relays between a client and the server until either closes the connection.

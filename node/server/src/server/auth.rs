@@ -23,11 +23,11 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{PeerCertificates, error_response, limits};
 
-/// How long an authorization is cached, as the kubelet's.
+/// How long a successful authorization is cached, as in the kubelet.
 pub(super) const AUTHORIZED_TTL: Duration = Duration::from_secs(300);
-/// How long a denial is cached, as the kubelet's.
+/// How long a denied authorization is cached, as in the kubelet.
 pub(super) const UNAUTHORIZED_TTL: Duration = Duration::from_secs(30);
-/// How long a TokenReview is cached, as the kubelet's.
+/// How long the result of a TokenReview is cached, as in the kubelet.
 pub(super) const TOKEN_REVIEW_TTL: Duration = Duration::from_secs(120);
 /// The maximum number of cached decisions.
 const CACHE_LIMIT: usize = 1024;
@@ -239,7 +239,7 @@ fn subresources(path: &str) -> &'static [&'static str] {
     }
 }
 
-/// Lets a request through if the cluster allows it.
+/// Middleware that passes a request on only if the cluster authenticates and authorizes it.
 pub(super) async fn require(
     State(access): State<Arc<Access>>,
     request: Request<Body>,

@@ -49,7 +49,7 @@ const fn protocol(
     }
 }
 
-/// The part of a Status that older clients get.
+/// The fields of a command's exit Status that are sent to clients of older protocol versions.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Outcome {

@@ -44,7 +44,8 @@ pub(super) struct StreamOptions {
 }
 
 impl StreamOptions {
-    /// Reads `command=a&command=b&input=1&output=1&error=1&tty=1`, in the kubelet's names or the API's.
+    /// Parses a query such as `command=a&command=b&input=1&output=1&error=1&tty=1`. It accepts both the kubelet's and the API's parameter
+    /// names.
     fn parse(query: &str) -> StreamOptions {
         let mut options = StreamOptions::default();
         for (name, value) in form(query) {
@@ -68,7 +69,7 @@ impl StreamOptions {
     }
 }
 
-/// The pairs of a query, decoded.
+/// Decodes a URL query into its key-value pairs.
 pub(super) fn form(query: &str) -> Vec<(String, String)> {
     let decode = |text: &str| {
         let bytes = text.as_bytes();
@@ -236,7 +237,7 @@ async fn stream(
     })
 }
 
-/// Streams of a command in the runtime.
+/// An exec or attach session with the runtime, which carries a command's streams.
 struct Session {
     reader: OwnedReadHalf,
     writer: OwnedWriteHalf,
@@ -476,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn the_spec_says_which_containers_have_a_terminal() {
+    fn container_has_a_terminal_only_if_its_spec_sets_tty() {
         let spec = serde_json::json!({"spec": {"containers": [{"name": "plain"}, {"name": "shell", "tty": true}],
             "ephemeralContainers": [{"name": "debugger", "tty": true}]}});
         let pod: Pod = serde_json::from_value(spec).expect("a pod");

@@ -8,11 +8,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::error_response;
 
-/// The longest message of a WebSocket client, in bytes: some send a whole file as one.
+/// The maximum size of a WebSocket message from a client, in bytes. It is large because some clients send a whole file as one message.
 pub(super) const MAX_MESSAGE_BYTES: usize = 16 << 20;
-/// The most exec, attach and port-forward sessions at a time.
+/// The maximum number of concurrent exec, attach and port-forward sessions.
 const MAX_SESSIONS: usize = 1000;
-/// The most commands of `/run` at a time: their whole output is held in memory.
+/// The maximum number of concurrent `/run` commands. It is low because their whole output is held in memory.
 const MAX_RUNS: usize = 8;
 /// The maximum number of concurrent TokenReview requests to the cluster.
 const MAX_TOKEN_REVIEWS: usize = 16;
@@ -45,19 +45,19 @@ fn take(
 }
 
 impl Limits {
-    /// A permit for the streams of a command or port, held until they end.
+    /// Acquires a permit for an exec, attach or port-forward session, which is held until its streams end.
     pub(super) fn session(&self) -> Result<OwnedSemaphorePermit, Box<Response>> {
         let what = "exec, attach and port-forward sessions";
         take(&self.sessions, MAX_SESSIONS, what)
     }
 
-    /// A permit for a command whose output is gathered.
+    /// Acquires a permit for a `/run` command, whose output is buffered in memory.
     pub(super) fn run(&self) -> Result<OwnedSemaphorePermit, Box<Response>> {
         take(&self.runs, MAX_RUNS, "commands of /run")
     }
 }
 
-/// Permits for TokenReviews.
+/// Creates the semaphore that limits concurrent TokenReview requests.
 pub(super) fn token_reviews() -> Semaphore {
     Semaphore::new(MAX_TOKEN_REVIEWS)
 }

@@ -21,11 +21,11 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::log_watch::LogWatch;
 
-/// Bytes read at a time.
+/// The number of bytes that are read from a log file at a time.
 const CHUNK: usize = 64 * 1024;
 /// The maximum length of a log line that is processed; the runtime splits lines far below it.
 const MAX_LINE: usize = 1 << 20;
-/// Chunks that wait for a slow reader.
+/// The maximum number of log chunks that are queued for a slow client.
 const QUEUE: usize = 4;
 
 /// The options that select which part of a log is requested.
@@ -202,7 +202,7 @@ async fn tail_offset(file: &mut File, length: u64, lines: u64) -> std::io::Resul
     Ok(0)
 }
 
-/// Turns the file's lines into what is sent. Pure.
+/// Converts the lines of a log file into the output that is sent to the client. Pure.
 struct Format {
     options: Options,
     left: Option<u64>,
@@ -219,7 +219,7 @@ impl Format {
         }
     }
 
-    /// The output for whole lines, and whether more is wanted.
+    /// Formats complete log lines for the client. Returns the output, and whether the client wants more.
     fn format(&mut self, lines: &[u8]) -> (Vec<u8>, bool) {
         let mut out = Vec::with_capacity(lines.len());
         for line in lines.split(|b| *b == b'\n').filter(|l| !l.is_empty()) {

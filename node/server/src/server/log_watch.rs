@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn hundreds_of_followers_hear_of_a_write_with_few_inotify_instances() {
+    async fn hundreds_of_log_followers_are_notified_of_a_write_with_few_inotify_instances() {
         let directory = tempfile::tempdir().unwrap();
         let watches: Vec<_> = (0..500).map(|_| LogWatch::new(directory.path())).collect();
         assert!(watches.iter().filter(|watch| watch.0.is_some()).count() <= MAX_INSTANCES);

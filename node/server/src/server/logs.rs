@@ -223,7 +223,7 @@ fn present_id<'a>(status: &'a ContainerStatus, last: Option<&'a str>) -> Option<
     }
 }
 
-/// `containerd://ID` without its scheme.
+/// Strips the scheme from a container id of the form `containerd://ID`.
 fn plain_id(id: &str) -> String {
     id.split_once("://").map_or(id, |(_, id)| id).to_string()
 }

@@ -34,13 +34,13 @@ fn respond(page: Result<String, tonic::Status>) -> Response {
     }
 }
 
-/// Handles `GET /metrics/resource`, what metrics-server reads.
+/// Handles `GET /metrics/resource`, which metrics-server scrapes.
 pub(super) async fn resource(State(context): State<Context>) -> Response {
     let usage = Usage::read(&context.stats, false).await;
     respond(usage.map(|usage| resource::page(&usage)))
 }
 
-/// Handles `GET /metrics/cadvisor`, what dashboards read.
+/// Handles `GET /metrics/cadvisor`, whose metrics dashboards use.
 pub(super) async fn cadvisor(State(context): State<Context>) -> Response {
     let usage = Usage::read(&context.stats, false).await;
     let data_dir = &context.deps.config.data_dir;

@@ -1,4 +1,5 @@
-//! `/pods`, what the node is asked to run, and `/runningpods/`, what the runtime runs.
+//! The handlers of `/pods`, which lists the pods that the node should run, and of `/runningpods/`, which lists the pods that the runtime
+//! runs.
 
 use axum::extract::State;
 use axum::http::StatusCode;

@@ -57,7 +57,7 @@ fn streams(index: usize) -> (StreamId, StreamId) {
     (first, first + 2)
 }
 
-/// The client's channels of a port.
+/// Returns the client's data channel and error channel for the port at `index`.
 fn channels(index: usize) -> (u8, u8) {
     let first = index as u8 * 2;
     (first, first + 1)
@@ -80,7 +80,8 @@ async fn open(writer: &mut OwnedWriteHalf, ports: &[u16]) -> io::Result<()> {
     Ok(())
 }
 
-/// Carries the ports' data until all have ended, or the client goes. Neither direction waits for the other.
+/// Relays the ports' data between the client and the runtime until all ports are closed or the client disconnects. Neither direction waits
+/// for the other.
 pub(super) async fn carry(
     socket: WebSocket,
     runtime: TcpStream,

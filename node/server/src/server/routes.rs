@@ -1,4 +1,4 @@
-//! Every route of the agent's API, one row each, and the guard before them all.
+//! The table of all routes of the agent's API, and the authentication and authorization in front of them.
 //!
 //! Upstream: `pkg/kubelet/server/server.go`.
 

@@ -85,7 +85,7 @@ fn access() -> Arc<Access> {
     Arc::new(Access::new(client, "n"))
 }
 
-/// The status and whether a handler was reached.
+/// Sends a request to the router, and returns the response's status and whether a handler was reached.
 async fn ask(
     router: &Router,
     method: &Method,
@@ -105,7 +105,7 @@ async fn ask(
 }
 
 #[tokio::test]
-async fn each_account_reaches_what_it_may_and_nothing_else() {
+async fn each_account_can_access_exactly_the_routes_that_its_permission_covers() {
     let reached = || any(|| async { [("reached", "yes")] });
     let paths: Vec<&str> = table().into_iter().map(|(path, _)| path).collect();
     let stubs = paths.iter().map(|path| (*path, reached())).collect();
@@ -136,7 +136,7 @@ async fn each_account_reaches_what_it_may_and_nothing_else() {
     }
 }
 
-/// The unauthenticated port serves reads and lets nobody into pods, whatever their permissions.
+/// Checks that the unauthenticated port serves reads and gives nobody access to pods, whatever their permissions.
 #[tokio::test]
 async fn read_only_port_serves_only_read_routes() {
     let reached = || any(|| async { [("reached", "yes")] });
@@ -175,7 +175,7 @@ async fn read_only_port_serves_only_read_routes() {
     );
 }
 
-/// A path that only starts like a permitted path, or leaves it again, gives no further access.
+/// Checks that a path which only begins like a permitted path, or which traverses out of it, gives no further access.
 #[tokio::test]
 async fn unnormalized_paths_do_not_bypass_authorization() {
     let reached = || any(|| async { [("reached", "yes")] });

@@ -1,4 +1,4 @@
-//! `/run`: a command run to its end, its output as the response.
+//! The handler of `/run`, which runs a command in a container to completion and responds with its output.
 
 use std::time::Duration;
 

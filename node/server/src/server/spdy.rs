@@ -5,7 +5,7 @@
 
 use std::io;
 
-/// A stream on the connection; a client's are odd.
+/// The id of a SPDY stream. The streams that a client opens have odd ids.
 pub(super) type StreamId = u32;
 
 /// The type of the SPDY frame that opens a stream.
@@ -17,7 +17,7 @@ const GOAWAY: u16 = 7;
 const FIN: u8 = 1;
 /// The largest payload of one frame that is sent, in bytes.
 pub(super) const MAX_DATA: usize = 32 * 1024;
-/// Bytes of a frame's head.
+/// The size of a SPDY frame's header, in bytes.
 pub(super) const HEAD: usize = 8;
 
 /// A decoded frame from the peer.
@@ -47,7 +47,7 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
-    /// Opens a stream with these headers.
+    /// Builds the frame that opens `stream` with these headers.
     pub(super) fn open(&mut self, stream: StreamId, headers: &[(&str, &str)]) -> Vec<u8> {
         let mut block = (headers.len() as u32).to_be_bytes().to_vec();
         for (name, value) in headers {
@@ -105,17 +105,17 @@ pub(super) fn ping() -> Vec<u8> {
     control(PING, 0, &PING_ID)
 }
 
-/// The response to a ping.
+/// Builds the frame that answers a ping with this payload.
 pub(super) fn pong(payload: &[u8]) -> Vec<u8> {
     control(PING, 0, payload)
 }
 
-/// How many bytes follow a frame's head.
+/// Returns the length of a frame's body, read from the frame's header.
 pub(super) fn body_length(head: &[u8; HEAD]) -> usize {
     u32::from_be_bytes([0, head[5], head[6], head[7]]) as usize
 }
 
-/// Reads a frame.
+/// Decodes a SPDY frame from its header and body.
 pub(super) fn decode(head: &[u8; HEAD], body: Vec<u8>) -> io::Result<Frame> {
     let first = u32::from_be_bytes([head[0], head[1], head[2], head[3]]);
     if first & 0x8000_0000 == 0 {

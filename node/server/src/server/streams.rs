@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 
 use super::spdy;
 
-/// The most bytes of a response's head.
+/// The maximum size of an HTTP response's status line and headers, in bytes.
 const MAX_HEAD: usize = 16 * 1024;
 
 /// An upgraded connection and the protocol that was agreed.

@@ -1,5 +1,5 @@
 //! Streams that are proxied without parsing: SPDY clients of exec and attach, and port-forward as SPDY or as SPDY inside a WebSocket (as
-//! kubectl does it since 1.31). Its third form is in `ports`.
+//! kubectl does it since 1.31). Port-forward over WebSocket channels is in `ports`.
 
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::extract::{FromRequestParts, Path, Request, State};

@@ -1,4 +1,4 @@
-//! An open tunnel: the master asks `CONNECT ADDRESS:PORT`, and bytes go both ways until one side is done.
+//! Serves an open tunnel: for each `CONNECT ADDRESS:PORT` request of the master, it relays bytes in both directions until one side is done.
 
 use std::convert::Infallible;
 use std::io::ErrorKind;
@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::tunnel::Dependencies;
 
-/// Streams that one tunnel carries at a time; further ones are refused.
+/// The maximum number of concurrent streams in one tunnel; further streams are refused.
 const STREAMS_LIMIT: usize = 1000;
 /// The number of streams beyond `STREAMS_LIMIT` that may be open, so that they can receive the error that the limit is reached.
 const REFUSED_STREAMS: u32 = 24;
@@ -36,7 +36,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(5);
 const STREAM_WINDOW_BYTES: u32 = 128 << 10;
 /// The HTTP/2 flow control window of the whole tunnel. It is large so that streams which are not read do not block the others.
 const TUNNEL_WINDOW_BYTES: u32 = 128 << 20;
-/// Bytes of one stream that wait to be sent.
+/// The size of one stream's send buffer, in bytes.
 const SEND_BUFFER_BYTES: usize = 128 << 10;
 
 /// Serves the master's `CONNECT` requests until the tunnel ends.
@@ -143,7 +143,7 @@ mod tests {
 
     type Master = hyper::client::conn::http2::SendRequest<Empty<Bytes>>;
 
-    /// A master whose node has one pod, at `pod`.
+    /// Returns a fake master with a tunnel to a node whose only pod has the address `pod`.
     async fn master(pod: SocketAddr) -> Master {
         let (near, far) = tokio::io::duplex(64 << 10);
         let rule = Arc::new(move |address: SocketAddr| address == pod);

@@ -46,7 +46,8 @@ pub(super) fn missing_provider_id<'a>(config: &'a KubeletConfig, node: &Node) ->
     id.filter(|_| provider_id(node).is_none())
 }
 
-/// The settings that a node may not apply to its existing Node.
+/// Returns a warning for each setting that differs from the existing Node and that the node may not apply to it: taints and the provider
+/// id.
 pub(super) fn unapplied(config: &KubeletConfig, node: &Node) -> Vec<String> {
     let name = node.name_any();
     let has = |wanted: Taint| {

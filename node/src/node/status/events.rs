@@ -32,7 +32,7 @@ pub(in crate::node) fn changed_conditions(
     now.conditions.iter().flatten().filter_map(reason).collect()
 }
 
-/// Whether the status is of an earlier boot of the machine.
+/// Returns whether the status `before` was written during an earlier boot of the machine.
 pub(in crate::node) fn was_rebooted(before: &NodeStatus, boot_id: &str) -> bool {
     let info = before.node_info.as_ref();
     info.is_some_and(|info| !info.boot_id.is_empty() && info.boot_id != boot_id)

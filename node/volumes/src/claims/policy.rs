@@ -76,7 +76,7 @@ impl Policy {
         }
     }
 
-    /// Checks that the driver serves volumes that end with their pod, or that it serves persistent ones.
+    /// Checks that the driver supports the volume's lifecycle mode: ephemeral if `is_ephemeral`, and persistent otherwise.
     pub(super) fn allows(&self, driver: &str, is_ephemeral: bool) -> Result<(), LifecycleError> {
         let driver = driver.to_owned();
         let modes = match &self.lifecycles {

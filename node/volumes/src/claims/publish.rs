@@ -51,7 +51,7 @@ pub(super) fn is_final(status: &Status) -> bool {
 }
 
 impl MountOperation {
-    /// Returns the names of the staging step and the publishing step, as the kubelet's Events have them.
+    /// Returns the names of the staging step and the publishing step, as they appear in the kubelet's Events.
     fn steps(&self) -> (&'static str, &'static str) {
         if self.to_mount.block {
             ("MapVolume.SetUpDevice", "MapVolume.MapPodDevice")
@@ -135,7 +135,7 @@ impl MountOperation {
         Ok(())
     }
 
-    /// Asks the driver again for a volume that the pod has, or expands the volume, or both.
+    /// Refreshes a volume that is already published to the pod: publishes it again, expands it, or both.
     pub(super) async fn renew(mut self, publish: bool) -> Result<Record, Failure> {
         let step = self.steps().1;
         let lock = self.claims.locks.of(&self.record.volume_data.unique_name());
@@ -173,7 +173,7 @@ impl MountOperation {
         spec::security_context(&self.pod).and_then(|context| context.fs_group)
     }
 
-    /// The volume as it is passed to the driver in both steps.
+    /// Returns the volume's parameters that are passed to the driver for both staging and publishing.
     fn volume_use(&self, capabilities: Capabilities) -> VolumeUse {
         let group = self.group().filter(|_| capabilities.mount_group);
         let mut volume = self.to_mount.volume_use(group);

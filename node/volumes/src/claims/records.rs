@@ -89,7 +89,7 @@ impl Records {
         }
     }
 
-    /// The volumes that others must not detach from this node.
+    /// Returns a receiver of the unique names of the volumes in use, which must not be detached from this node.
     pub(super) fn in_use(&self) -> watch::Receiver<BTreeSet<String>> {
         self.in_use.subscribe()
     }
@@ -105,7 +105,7 @@ impl Records {
         own.map(|(_, record)| record.clone()).collect()
     }
 
-    /// The pods that may have the volume.
+    /// Returns the uids of the pods to which the volume may have been published.
     pub(super) fn users(&self, unique_name: &str) -> Vec<String> {
         let state = self.state.lock();
         let all = state.pods.iter().filter(|(_, record)| record.begun);
@@ -139,7 +139,7 @@ impl Records {
         user.map(|record| record.volume_data.selinux_mount_gate)
     }
 
-    /// Whether any pod has the volume now.
+    /// Returns whether the volume is currently published to any pod.
     pub(super) fn is_published(&self, unique_name: &str) -> bool {
         let state = self.state.lock();
         let mut all = state.pods.values().map(|record| &record.volume_data);
@@ -170,7 +170,7 @@ impl Records {
         Ok(true)
     }
 
-    /// Records that the driver has surely done nothing for the pod: there is nothing to unpublish, but the pod still wants the volume.
+    /// Records that the driver has certainly not published the volume: there is nothing to unpublish, but the pod still needs the volume.
     pub(super) fn undo(&self, pod_uid: &str, record: &mut Record) -> io::Result<()> {
         self.paths.forget_published(pod_uid, &record.volume_data)?;
         record.begun = false;

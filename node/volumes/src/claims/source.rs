@@ -15,7 +15,7 @@ pub(crate) const NFS: &str = "kubernetes.io/nfs";
 /// The driver of `local` volumes.
 pub(crate) const LOCAL_PATH: &str = "kubernetes.io/local-volume";
 
-/// A volume in a driver's terms.
+/// A volume source, translated into a driver's name and the parameters that are passed to that driver.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Source {
     pub(super) driver: String,
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sources_have_a_driver_and_a_handle() {
+    fn persistent_volume_source_maps_to_a_driver_and_a_volume_handle() {
         let check = |spec: Value, expect: Option<(&str, &str)>| {
             let found = persistent(&serde_json::from_value(spec).expect("a volume"));
             let found = found.as_ref().map(|s| (s.driver.as_str(), &*s.handle));
@@ -153,7 +153,7 @@ mod tests {
         );
     }
 
-    /// External controllers compute the same names.
+    /// Checks that attachment names and inline volume handles match upstream's, since external controllers compute the same names.
     #[test]
     fn names_are_upstreams() {
         let source = Source {

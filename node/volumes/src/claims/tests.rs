@@ -1,4 +1,4 @@
-//! The whole path of a volume, with a driver that mounts nothing but directories, and an API that knows two PersistentVolumes.
+//! Tests of a volume's whole lifecycle, with a fake driver that only mounts directories and a fake API that has two PersistentVolumes.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -115,7 +115,7 @@ async fn api(
     Ok(http::Response::new(body))
 }
 
-/// An agent that has just been started, with this driver.
+/// Returns the `Claims` of a newly started agent that uses `driver`.
 fn agent(directory: &Path, driver: &Arc<Fake>) -> Arc<Claims> {
     let client = kube::Client::new(tower::service_fn(api), "default");
     let (policies, mut writer) = reflector::store();
@@ -252,7 +252,7 @@ async fn a_volume_is_staged_once_for_all_its_pods() {
 }
 
 #[tokio::test]
-async fn a_restart_of_the_agent_changes_nothing() {
+async fn agent_restart_keeps_mounted_volumes_without_calling_the_driver() {
     let Some(mut fixture) = Fixture::new() else {
         return;
     };
@@ -400,7 +400,8 @@ async fn volume_that_the_driver_refused_is_not_unpublished() {
     fixture.calls(&["stage disk"]).await;
 }
 
-/// After a reboot, as after a response that never came, it is unknown what the driver has left.
+/// Checks that a volume is unpublished if the driver may have published it. After a reboot, as after a lost response, it is unknown what
+/// the driver has done.
 #[tokio::test]
 async fn volume_that_the_driver_may_have_published_is_unpublished() {
     let Some(mut fixture) = Fixture::new() else {
@@ -425,7 +426,8 @@ async fn volume_that_the_driver_may_have_published_is_unpublished() {
     fixture.calls(&all).await;
 }
 
-/// Without a new staging, the pod would write into an empty staging directory on the node's own disk.
+/// Checks that a volume that may have been unstaged is staged again. Otherwise the pod would write into an empty staging directory on the
+/// node's own disk.
 #[tokio::test]
 async fn a_volume_that_may_be_unstaged_is_staged_again() {
     let Some(fixture) = Fixture::new() else {

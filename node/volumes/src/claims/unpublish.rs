@@ -1,4 +1,4 @@
-//! The end of a pod's volumes: the driver unpublishes what it published, and unstages a volume that no pod has any more.
+//! Tears down a pod's volumes: the driver unpublishes the volumes that it published, and unstages a volume that no pod uses any more.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! How full and how healthy the volumes are that pods have from drivers. A driver is asked once a minute at most, and nobody waits long
-//! for one that does not respond.
+//! The usage and health of the volumes that drivers provide to pods. A driver is queried at most once a minute, and callers wait only
+//! briefly for a driver that does not respond.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -20,10 +20,10 @@ const STATS_TTL: Duration = Duration::from_secs(60);
 const DRIVER_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 /// The time after which cached volume statistics that nobody requests are dropped.
 const EVICT_AFTER: Duration = Duration::from_secs(600);
-/// How long a request waits for drivers.
+/// How long a request for volume statistics waits for the drivers' responses.
 const STATS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A volume that a pod has from a driver.
+/// A volume that a driver has published to a pod, with its usage.
 #[derive(Debug, Clone)]
 pub struct Published {
     /// The volume's name in the pod.

@@ -25,7 +25,7 @@ const POD_PLUGIN: &str = "kubernetes.io~csi";
 const LINKS_OF_0_4: &str = "xebec.io~block";
 const FILE: &str = "vol_data.json";
 
-/// A volume that a pod has from a driver, or that a driver has staged.
+/// The stored data of a volume that a driver has published to a pod, or has staged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct VolumeData {
@@ -51,7 +51,7 @@ pub(super) struct VolumeData {
     /// Whether the label was chosen under the gate `SELinuxMount`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) selinux_mount_gate: bool,
-    /// The claim, in the pod's namespace.
+    /// The name of the volume's claim, in the pod's namespace.
     pub(super) claim: String,
     /// Whether pods get the volume as a block device.
     pub(super) block: bool,
@@ -284,7 +284,7 @@ impl VolumePaths {
         Ok(())
     }
 
-    /// The volume data of all pods, with the pods' uids. Of two records of one volume the later one is newer.
+    /// Reads the volume data of all pods from disk, each with its pod's uid. If a volume has two records, the later entry is the newer.
     pub(super) fn published(&self) -> Vec<(String, VolumeData)> {
         let mut found = Vec::new();
         for pod in entries(&self.pods) {
@@ -354,7 +354,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn volume_data_is_found_again_and_leaves_nothing_behind() {
+    fn saved_volume_data_is_read_back_and_its_removal_leaves_no_files() {
         let directory = tempfile::tempdir().expect("a directory");
         let paths = VolumePaths::new(&KubeletDir::at(directory.path()));
         for (driver, block) in [
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn drivers_find_the_kubelets_map_of_strings_also_after_an_upgrade() {
+    fn vol_data_json_keeps_the_kubelet_format_also_after_an_upgrade() {
         let directory = tempfile::tempdir().expect("a directory");
         let paths = VolumePaths::new(&KubeletDir::at(directory.path()));
         let of_0_4 = json!({

@@ -27,12 +27,12 @@ const GROUP: &str = "pv.beta.kubernetes.io/gid";
 /// The annotation on PersistentVolumes of in-tree types that is the older form of `mountOptions`, and that takes precedence over it.
 const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
 
-/// A volume of a driver, as a pod asks for it.
+/// A pod's resolved volume that a driver is to mount.
 #[derive(Clone)]
 pub(super) struct VolumeToMount {
     /// The volume's name in the pod.
     pub(super) volume: String,
-    /// The name in messages and directories: the PersistentVolume's, or the pod's own for a volume that ends with the pod.
+    /// The volume's name in messages and directories: the PersistentVolume's name, or the name in the pod's spec for an inline volume.
     pub(super) spec_name: String,
     pub(super) source: Source,
     pub(super) block: bool,
@@ -112,7 +112,7 @@ impl VolumeToMount {
         failed(step, &self.spec_name, why)
     }
 
-    /// Returns the failure for a volume that the pod cannot have as it asks for it.
+    /// Returns the failure for a volume that cannot be provided in the way that the pod requests.
     pub(super) fn rejected(&self, why: &str) -> Failure {
         not_found(&self.volume, why)
     }
@@ -205,7 +205,7 @@ pub(super) async fn find(
     persistent_source(pod, volume, persistent, claim)
 }
 
-/// A volume that the pod defines itself.
+/// Resolves an inline volume, which is defined in the pod's own spec.
 fn inline(pod: &Pod, volume: &Volume) -> Result<ResolvedVolume, Failure> {
     let source = source::inline(spec::uid(pod), spec::namespace(pod), volume);
     let source = source.ok_or(OperationError::NoPlugin)?;

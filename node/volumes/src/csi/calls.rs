@@ -1,4 +1,4 @@
-//! Our types in CSI's messages, and back. Pure.
+//! Converts between the agent's volume types and CSI's messages. Pure.
 
 use xebec_proto::csi as pb;
 use xebec_proto::csi::volume_capability::{
@@ -8,7 +8,7 @@ use xebec_proto::csi::volume_usage::Unit;
 
 use crate::driver::{AccessMode, AccessType, Amount, Capabilities, Usage, VolumeUse};
 
-/// How a volume is used, as a CSI `VolumeCapability` for a driver with these capabilities.
+/// Builds the CSI `VolumeCapability` that describes how a volume is used, for a driver with these capabilities.
 pub(super) fn capability(volume: &VolumeUse, capabilities: Capabilities) -> pb::VolumeCapability {
     let access = match &volume.access_type {
         AccessType::Block => CsiAccessType::Block(BlockVolume {}),

@@ -76,7 +76,7 @@ impl CsiNode {
         }
     }
 
-    /// Creates the CSINode, with the drivers inside the agent, which register with nobody.
+    /// Creates the CSINode and lists in it the drivers that are built into the agent, since those do not register as plugins.
     pub(crate) async fn begin(&self, drivers: &Drivers, stop: CancellationToken) {
         let mut backoff = Backoff::new(FIRST_RETRY, LAST_RETRY);
         while let Err(error) = self.initialize(drivers).await {
@@ -111,7 +111,7 @@ impl CsiNode {
         let _ = node.wait_for(|node| node.metadata.uid.is_some()).await;
     }
 
-    /// Adds or updates a driver.
+    /// Adds a driver to the CSINode and to the Node's labels and annotation, or updates it there.
     pub(super) async fn install(&self, driver: &str, info: &NodeInfo) -> Result<(), NodeInfoError> {
         if info.node_id.is_empty() {
             return Err(NodeInfoError::NoNodeId);

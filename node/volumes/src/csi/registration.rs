@@ -1,4 +1,4 @@
-//! What the registration of a CSI plugin means: its driver can be called, and the node's CSINode lists it.
+//! Handles the registration of a CSI plugin: makes its driver callable, and lists it in the node's CSINode.
 //!
 //! Upstream: `pkg/volume/csi/csi_plugin.go`.
 

@@ -63,7 +63,7 @@ fn overlay(layers: &[PathBuf], target: &Path) -> nix::Result<()> {
     done.unwrap_or(Err(Errno::EIO))
 }
 
-/// The layers' directories, the uppermost first.
+/// Returns the directories of an overlay's lower layers from its mount options, the uppermost first.
 fn lower_layers(options: &[String]) -> Vec<PathBuf> {
     let all = options.iter().find_map(|o| o.strip_prefix("lowerdir="));
     all.into_iter()

@@ -52,7 +52,7 @@ pub(super) struct Mount {
     pub(super) options: Vec<String>,
 }
 
-/// Makes a view of the snapshot `parent` under the name `key`, unless it exists, and says how to mount it.
+/// Creates a read-only view of the snapshot `parent` under the name `key`, unless it exists, and returns the mount for it.
 pub(super) async fn view(
     channel: &Channel,
     snapshotter: &str,
@@ -80,7 +80,7 @@ pub(super) async fn view(
     }
 }
 
-/// Removes a view; one that is not there is no error.
+/// Removes a snapshot view. It is not an error if the view does not exist.
 pub(super) async fn remove(channel: &Channel, snapshotter: &str, key: &str) -> Result<(), Status> {
     let removed = call::<_, ()>(channel, "Remove", existing(snapshotter, key));
     match removed.await {

@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_kubelets_directory_is_taken_over_and_put_back() {
+    fn directory_of_a_stopped_kubelet_is_moved_aside_and_later_restored() {
         let directory = tempfile::tempdir().unwrap();
         let (root, path) = (
             agent(directory.path(), "a"),

@@ -26,13 +26,14 @@ impl Reserved {
         disk.free.saturating_sub(self.for_new(disk.all)) / MIB * MIB
     }
 
-    /// Bytes that new volumes leave free on a disk of that size.
+    /// Returns the bytes that new volumes must leave free on a disk of `all` bytes.
     pub(super) fn for_new(&self, all: u64) -> u64 {
         let (pressure, headroom) = self.threshold_and_headroom(all);
         pressure + headroom + self.system
     }
 
-    /// Bytes that kept volumes leave free. It is less, so that a node that is full of volumes can still keep them.
+    /// Returns the bytes that kept (deleted but retained) volumes must leave free on a disk of `all` bytes. This is less than for new
+    /// volumes, so that a node that is full of volumes can still keep them.
     pub(super) fn for_kept(&self, all: u64) -> u64 {
         let (pressure, headroom) = self.threshold_and_headroom(all);
         pressure + headroom / 2

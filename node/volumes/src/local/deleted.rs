@@ -43,7 +43,7 @@ impl LocalVolumes {
             .await
     }
 
-    /// Brings back the deleted volume of the claim with that UID, and returns its handle too. Never makes a new one.
+    /// Restores the deleted volume of the claim with this UID, and returns its handle and the volume. It never creates a new volume.
     pub async fn restore(&self, claim_uid: &str) -> Result<(String, ProvisionedVolume)> {
         let (all, uid) = (self.clone(), claim_uid.to_owned());
         blocking(move || {
@@ -98,7 +98,7 @@ impl LocalVolumes {
         .await
     }
 
-    /// Deletes kept volumes to free so many bytes or inodes on the file system of `path`. Returns whether it deleted any.
+    /// Deletes kept volumes to free `needed` bytes or inodes on the file system of `path`. Returns whether it deleted any.
     pub async fn reclaim(&self, path: &Path, resource: Resource, needed: u64) -> bool {
         let size: fn(&KeptVolume) -> u64 = match resource {
             Resource::Disk => |volume| volume.bytes,

@@ -1,4 +1,4 @@
-//! How pods get local volumes: CSI's node service, inside the agent.
+//! The driver through which pods get local volumes: an implementation of CSI's node service inside the agent.
 
 use std::path::Path;
 

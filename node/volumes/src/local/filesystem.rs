@@ -64,7 +64,7 @@ static KINDS: [Kind; 2] = [
     },
 ];
 
-/// The type that a StorageClass or a volume asks for.
+/// Returns the file system type with this name, as a StorageClass or a volume requests it.
 pub(super) fn kind(name: &str) -> Result<&'static Kind> {
     let found = KINDS.iter().find(|kind| kind.name == name);
     found.ok_or_else(|| {
@@ -189,7 +189,7 @@ fn lock(image: &Path) -> Result<File> {
     }
 }
 
-/// Lets e2fsck repair what it can without being asked.
+/// Runs e2fsck on a locked image, to repair what it can without interaction.
 fn check(locked: &File, arguments: &[&str]) -> Result<()> {
     match outcome_with(locked, "e2fsck", arguments)? {
         // 1: errors were corrected.

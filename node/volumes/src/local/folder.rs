@@ -19,13 +19,13 @@ use crate::driver::Result;
 const DESCRIPTION: &str = "volume.json";
 const NEW: &str = ".new-";
 const GONE: &str = ".gone-";
-/// Holds the folders of deleted volumes that are kept. Agents before 0.4, which would never free that space, remove it at their start
-/// because of its prefix. No handle begins with `_`.
+/// The name of the directory that holds the folders of deleted volumes that are kept. Agents before 0.4, which would never free that space,
+/// remove it at their start because of its prefix. No handle begins with `_`.
 const KEPT: &str = ".gone-_kept";
 /// The maximum length of a volume handle in bytes, the same as for the names of PersistentVolumes.
 const MAX_HANDLE_BYTES: usize = 253;
 
-/// What is known of a volume besides its data.
+/// The metadata of a local volume, which is stored beside its data.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Description {
@@ -111,7 +111,7 @@ impl Folders {
         &self.root
     }
 
-    /// The folder of a volume, be it there or not.
+    /// Returns the path of a volume's folder, whether or not it exists.
     pub(super) fn path(&self, handle: &str) -> Result<PathBuf> {
         let is_name = |c: u8| c.is_ascii_alphanumeric() || b"-._".contains(&c);
         let begins = handle
@@ -154,7 +154,7 @@ impl Folders {
         entries.filter_map(|entry| entry.file_name().into_string().ok())
     }
 
-    /// All volumes that can be read.
+    /// Returns the handle and description of every volume whose description can be read.
     pub(super) fn all(&self) -> Vec<(String, Description)> {
         let one = |name: String| Some((name.clone(), self.read(&name).ok()??));
         self.handles().filter_map(one).collect()

@@ -9,7 +9,7 @@ thread_local! {
     static STEPS_LEFT: Cell<Option<usize>> = const { Cell::new(None) };
 }
 
-/// Fails once the steps are used up, and from then on at every step.
+/// Simulates a crash: fails once `STEPS_LEFT` is used up, and from then on at every step.
 pub(super) fn perhaps_crash() -> io::Result<()> {
     STEPS_LEFT.with(|left| match left.get() {
         None => Ok(()),
@@ -94,7 +94,7 @@ fn volume_removal_leaves_no_partial_volume_after_a_crash() {
 }
 
 #[test]
-fn no_handle_leads_out_of_the_folder() {
+fn volume_handle_cannot_escape_the_volumes_folder() {
     let directory = tempfile::tempdir().expect("a directory");
     let folders = Folders::open(directory.path()).expect("opened");
     for handle in ["", ".", "..", "../x", "a/b", ".new-v", "/etc", "a\0", "-x"] {
@@ -105,7 +105,7 @@ fn no_handle_leads_out_of_the_folder() {
 }
 
 #[test]
-fn a_volume_that_cannot_be_filled_leaves_nothing() {
+fn volume_whose_data_cannot_be_written_leaves_no_files_behind() {
     let directory = tempfile::tempdir().expect("a directory");
     let folders = Folders::open(directory.path()).expect("opened");
     let full = |_: &Path| Err(Status::resource_exhausted("full"));

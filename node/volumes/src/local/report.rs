@@ -37,7 +37,7 @@ const BATCH_WINDOW: Duration = Duration::from_secs(1);
 const MIN_CHANGE_DIVISOR: u64 = 16;
 const MIN_CHANGE_BYTES: u64 = 256 << 20;
 
-/// What the capacity report needs from the rest of the agent.
+/// The parts of the agent that the capacity report depends on.
 pub struct Dependencies {
     pub config: Arc<AgentConfig>,
     pub client: kube::Client,

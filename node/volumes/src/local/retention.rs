@@ -8,8 +8,8 @@ use super::kept::KeptVolume;
 
 /// The maximum number of kept volumes. Each takes about 80 bytes in an annotation of the Node.
 const MAX_KEPT: usize = 200;
-/// How long a volume is still kept if it expired while the agent was down, or through a jump of the clock. Its claim may be back already,
-/// and the clock may be wrong.
+/// How long a deleted volume is still kept if it expired while the agent was down, or through a jump of the clock. Its claim may already
+/// have been restored, and the clock may be wrong.
 const GRACE: Duration = Duration::from_secs(1800);
 /// The amount that the wall clock may gain between two checks before it counts as having jumped.
 const MAX_DRIFT: Duration = Duration::from_secs(60);
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_a_restart_nor_a_step_of_the_clock_removes_data_at_once() {
+    fn neither_a_restart_nor_a_clock_jump_expires_kept_volumes_at_once() {
         let (start, wall) = (Instant::now(), |s| Timestamp::from_second(s).unwrap());
         let mut expiry = Expiry::new(wall(100), start);
         let mut check = |clock: i64, elapsed: u64, expect: [bool; 3]| {

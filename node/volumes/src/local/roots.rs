@@ -18,7 +18,7 @@ use crate::driver::Result;
 const RECORD: &str = "storage-paths";
 const MARKER: &str = ".xebec-volumes";
 
-/// The directories outside the data directory that have been used.
+/// Returns the recorded volume directories outside the data directory.
 fn recorded(agent_dir: &Path) -> io::Result<Vec<PathBuf>> {
     match std::fs::read_to_string(agent_dir.join(RECORD)) {
         Ok(text) => {
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_is_remembered_while_it_has_volumes() {
+    fn earlier_volume_directory_is_remembered_while_it_has_volumes() {
         let scratch = tempfile::tempdir().unwrap();
         let base = scratch.path().canonicalize().unwrap();
         let roots = |configured: Option<&str>| {

@@ -79,7 +79,7 @@ impl Fixture {
         target
     }
 
-    /// Takes a volume away from a pod as an agent does, while another process has a copy of the mounts, like one that `ip netns exec`
+    /// Unpublishes and unstages a volume as an agent does, while another process has a copy of the mounts, like one that `ip netns exec`
     /// starts.
     async fn take(&self, volume: &VolumeUse, target: &Target) {
         let mut other = std::process::Command::new("unshare")
@@ -219,7 +219,7 @@ async fn full_volume_does_not_affect_others() {
 }
 
 #[tokio::test]
-async fn a_volume_grows_in_use_or_with_its_next_pod() {
+async fn volume_expands_while_in_use_or_when_the_next_pod_mounts_it() {
     let Some(fixture) = Fixture::new() else {
         return;
     };
@@ -261,9 +261,9 @@ async fn a_volume_grows_in_use_or_with_its_next_pod() {
     fixture.is_clean();
 }
 
-/// An agent that restarts finds volumes in use, and what its predecessor did not end.
+/// Checks that a restarted agent recovers the volumes that are in use, and the operations that its predecessor did not finish.
 #[tokio::test]
-async fn new_agent_takes_over_volumes_in_use_and_unfinished_operations() {
+async fn restarted_agent_recovers_volumes_in_use_and_unfinished_operations() {
     let Some(mut fixture) = Fixture::new() else {
         return;
     };
@@ -342,7 +342,7 @@ async fn raw_block_volume_is_given_as_a_device_and_cannot_be_mounted() {
     fixture.is_clean();
 }
 
-/// A pod would mistake an empty replacement image for its volume.
+/// Checks that a lost image file is not recreated, since a pod would mistake an empty replacement for its volume.
 #[tokio::test]
 async fn an_image_that_is_lost_is_not_recreated() {
     let Some(fixture) = Fixture::new() else {
@@ -369,7 +369,7 @@ async fn an_image_that_is_lost_is_not_recreated() {
 }
 
 #[tokio::test]
-async fn volume_that_the_node_cannot_spare_is_refused_and_leaves_nothing() {
+async fn volume_that_does_not_fit_on_the_node_is_rejected_and_leaves_no_files() {
     let Some(fixture) = Fixture::new() else {
         return;
     };

@@ -1,4 +1,4 @@
-//! A pod's private key with its certificate: the files that they make, and when they are due for renewal. Pure.
+//! A pod's private key with its certificate, the volume files that are derived from them, and their renewal time. Pure.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::certificates::v1::PodCertificateRequest;
@@ -9,9 +9,9 @@ use sha2::{Digest, Sha256};
 use crate::error::CertificateError;
 use crate::pem;
 
-/// The longest delay of a renewal, as the kubelet's. It spreads the requests of pods that started together.
+/// The maximum random delay of a certificate renewal, as in the kubelet. It spreads the requests of pods that started together.
 const MAX_JITTER_SECONDS: u16 = 300;
-/// How late a renewal must be for a warning.
+/// How overdue a certificate's renewal must be before a warning is reported.
 const OVERDUE: SignedDuration = SignedDuration::from_mins(10);
 
 #[derive(Serialize, Deserialize)]
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn an_issued_certificate_gives_its_files_and_its_times() {
+    fn issued_certificate_yields_the_requested_files_and_its_refresh_and_warning_times() {
         let credential = answer("Issued").unwrap().unwrap();
         let source =
             json!({"credentialBundlePath": "both", "keyPath": "", "certificateChainPath": "chain"});

@@ -9,7 +9,7 @@ use crate::error::CertificateError;
 pub(super) struct Key {
     /// The private key in PKCS #8 and PEM.
     pub(super) pem: String,
-    /// The request in DER.
+    /// The empty PKCS #10 request that proves possession of the key, in DER.
     pub(super) stub_request: Vec<u8>,
 }
 

@@ -19,7 +19,7 @@ const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// The shortest time between two certificates. On a node whose clock is far ahead, each certificate is due at once.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
-/// The longest time between two looks at the wall clock.
+/// The maximum interval between two checks of the wall clock.
 const CLOCK_PERIOD: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
@@ -27,7 +27,7 @@ pub(super) enum State {
     /// There is no certificate yet. Holds the error of the last attempt, if that failed.
     Waiting(Option<Arc<CertificateError>>),
     Issued(Arc<Credential>),
-    /// There is no certificate, and there will be none.
+    /// The request was rejected for good, so the source has no certificate and will get none.
     Refused(Arc<CertificateError>),
 }
 

@@ -172,7 +172,7 @@ fn cache_of(config: &Config) -> Option<PathBuf> {
     )))
 }
 
-/// The APIs of the masters that the master in `data_dir` last saw running, its own included.
+/// Returns the API addresses of the masters that the master in `data_dir` last saw running, including its own.
 fn recorded_masters(data_dir: &Path) -> Addresses {
     read(&data_dir.join(RECORD))
 }

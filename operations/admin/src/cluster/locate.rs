@@ -11,7 +11,7 @@ use masters::data_dir::DATA_DIR;
 
 use super::ClusterAccess;
 
-/// Where the copy goes if only its mode, group or server is given.
+/// The default path of the copy of the admin kubeconfig, which is used if flags give only the copy's mode, group or server.
 pub const SHARED: &str = "/etc/xebec/admin.kubeconfig";
 
 const ADMIN: &str = "server/admin.kubeconfig";

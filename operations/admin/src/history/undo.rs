@@ -19,16 +19,16 @@ pub struct Options {
     pub cluster: ClusterAccess,
     /// The changes to undo.
     pub query: Query,
-    /// None is the namespace of the kubeconfig's context.
+    /// The namespace whose changes are undone; `None` means the namespace of the kubeconfig's context.
     pub namespace: Option<String>,
     pub all_namespaces: bool,
-    /// Do not ask.
+    /// Whether to undo without asking for confirmation.
     pub yes: bool,
-    /// Only show the plan.
+    /// Whether to only show the plan, without applying it.
     pub dry_run: bool,
-    /// Replace objects and fields that were written after the change.
+    /// Whether to overwrite objects and fields that were written after the change.
     pub overwrite: bool,
-    /// Go on without the objects that conflict or are rejected.
+    /// Whether to skip the objects that conflict or are rejected, and undo the rest.
     pub partial: bool,
     /// How long to wait for the end of a deletion, and to retry after failures.
     pub timeout: Duration,
@@ -151,7 +151,7 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
-    /// Returns the number of objects that `--partial` has left out.
+    /// Applies the undo, and returns the number of objects that `--partial` has skipped.
     async fn apply(&mut self) -> Result<usize> {
         let mut plan = self.ask().await?;
         // The garbage collector may have deleted another dependent meanwhile.

@@ -1,7 +1,7 @@
-//! Root's `~/.kube/config` on a master.
+//! Manages root's `~/.kube/config` on a master.
 //!
-//! It names the master's certificate files, so it follows their renewals. It is no link to the admin kubeconfig, because tools add
-//! other clusters to this file, and the master would overwrite them.
+//! The file references the master's certificate files, so it follows their renewals. It is not a link to the admin kubeconfig, because
+//! tools add other clusters to this file, and the master would overwrite them.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};

@@ -1,4 +1,4 @@
-//! What the report says about this machine. None of it needs the API.
+//! The sections of `xebec report` about this machine. None of them needs the API.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -102,7 +102,7 @@ fn configuration(file: &Path) -> Result<Value> {
     scalars_as_text(&text_file::read(file)?)
 }
 
-/// What a command prints, whatever its exit status.
+/// Runs a command line and returns its output, regardless of its exit status.
 async fn output(line: &str, path: Option<&Path>) -> Result<String> {
     let mut words = line.split(' ');
     let name = words.next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The continuous backup, from what the masters report. Pure.
+//! Derives the status of the continuous backup from the masters' reports. Pure.
 
 use masters::backups::continuous::Status;
 

@@ -1,4 +1,4 @@
-//! What the server or agent on this machine reports, without the API.
+//! The status that the server or agent on this machine reports locally, without the API.
 
 use std::net::Ipv4Addr;
 

@@ -1,4 +1,4 @@
-//! What each master reports of itself. None of it needs a quorum.
+//! The status that each master reports about itself. None of it needs a quorum.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::cluster::ClusterAccess;
 use crate::member;
 use crate::member::{Member, Own};
 
-/// A master that does not respond within this counts as down.
+/// The timeout after which a master that has not responded counts as down.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct Readyz {
@@ -52,7 +52,7 @@ fn failed_checks(body: &str) -> Vec<String> {
     body.lines().filter_map(failed).collect()
 }
 
-/// A member, and what its master reports.
+/// A member of the store, with the status that its master reports.
 pub struct Master {
     pub member: Member,
     pub report: Result<(Own, Readyz)>,

@@ -1,4 +1,4 @@
-//! Whether the cluster can lose a master now.
+//! The part of `xebec status` that reports whether the cluster can currently tolerate the loss of a master.
 
 use masters::redundancy::{PEER, Redundancy};
 

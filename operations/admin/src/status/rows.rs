@@ -1,4 +1,4 @@
-//! What `xebec status` knows of masters, snapshots and certificates, as rows for the page and the report.
+//! The status of masters, snapshots and certificates, as table rows for the page and the report.
 
 use ::masters::CERTIFICATES_PATH;
 use anyhow::Result;

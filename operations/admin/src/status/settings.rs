@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A problem for each setting that is not the same everywhere. Each master comes with its digests by flag.
+/// Returns a problem for each setting that differs between masters. Each master is given by its name and the digests of its settings, keyed
+/// by flag.
 pub(super) fn differences(masters: &[(&str, &BTreeMap<String, String>)]) -> Vec<String> {
     let flags: BTreeSet<&String> = masters
         .iter()

@@ -29,7 +29,7 @@ pub(super) async fn add(status: &mut Status, client: &Client) {
     status.workloads = sources.failing();
 }
 
-/// The objects of add-ons that were not pruned.
+/// Returns the add-on objects whose pruning was held back.
 pub async fn held_back(client: &Client) -> Result<Vec<HeldBack>> {
     let of_addons = ListParams::default()
         .fields(&format!("type={}", addons::SECRET_TYPE))

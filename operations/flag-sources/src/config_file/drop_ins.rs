@@ -17,7 +17,7 @@ pub enum Configuration<'a> {
     WithDropIns(&'a Path),
 }
 
-/// The files that set a key, and the flags that it stands for.
+/// A key of the merged configuration: the files that set it, and the flags that it translates to.
 type Key = (String, Vec<String>);
 
 impl Configuration<'_> {

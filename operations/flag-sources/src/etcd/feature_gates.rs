@@ -43,7 +43,8 @@ impl FromStr for FeatureGate {
     }
 }
 
-/// Whether a member compares itself with the others before it serves.
+/// Returns whether the gates enable the initial corruption check, in which a member compares its data with the other members' before it
+/// serves.
 pub fn initial_corrupt_check(gates: &[FeatureGate]) -> bool {
     let named = |name| {
         let mut named = gates.iter().rev().filter(move |gate| gate.name == name);
@@ -59,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gates_are_read_as_etcd_reads_them() {
+    fn feature_gates_are_parsed_as_etcd_parses_them() {
         let check = |text: &str, expect: Result<bool, &str>| {
             let gates: anyhow::Result<Vec<FeatureGate>> =
                 text.split(',').map(FeatureGate::from_str).collect();

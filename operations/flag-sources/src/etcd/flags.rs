@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn no_flag_has_two_meanings() {
+    fn no_etcd_flag_appears_twice_in_the_table() {
         let names: BTreeSet<_> = ROWS.iter().map(|row| row.name).collect();
         assert_eq!(names.len(), ROWS.len());
     }

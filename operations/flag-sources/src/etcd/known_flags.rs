@@ -40,7 +40,7 @@ pub struct KnownFlags {
 }
 
 impl KnownFlags {
-    /// Collects the flags of the subcommand `command` and those of etcd.
+    /// Collects the store's `own` flags and those of etcd.
     pub fn of(own: Flags) -> Self {
         let mut flags = BTreeMap::new();
         for row in ROWS {

@@ -64,7 +64,7 @@ impl Line {
     ///
     /// # Errors
     ///
-    /// A setting cannot be read, or is one that etcd offers and this store rejects.
+    /// Fails if a setting cannot be parsed, or is one that etcd offers and this store rejects.
     pub fn read(
         known: &KnownFlags,
         arguments: impl IntoIterator<Item = OsString>,
@@ -217,7 +217,7 @@ impl Line {
         all.map(OsString::from).collect()
     }
 
-    /// Where a flag's value comes from, if not from a flag.
+    /// Returns the source of a flag's value, or `None` if the flag is unset or was given on the command line.
     pub fn source(&self, name: &str) -> Option<&Source> {
         let setting = self.settings.iter().find(|setting| setting.name == name)?;
         (setting.source != Source::Flag).then_some(&setting.source)

@@ -276,7 +276,7 @@ pub const COMMANDS: [(&str, &str); 3] = [
     ("check-config", "xebec check"),
 ];
 
-/// The effect of a flag with this value.
+/// Looks up in `rows` the effect of a k3s flag with this value.
 pub fn effect(rows: &[Row], name: &str, value: &str) -> Option<Effect> {
     let matches = |word: &str| match (word.split_once('='), word.strip_suffix('*')) {
         (Some(pair), _) => pair == (name, value),

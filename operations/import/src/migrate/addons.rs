@@ -1,6 +1,6 @@
 //! `xebec migrate addons`: hands the work of each old add-on over to Xebec, and only then deletes its workload.
 //!
-//! `survey` reads the cluster and lists the `actions`. The workload by which an add-on is recognized goes last, so a second run
+//! `survey` reads the cluster and lists the `actions`. The workload by which an add-on is recognized is deleted last, so a second run
 //! completes an interrupted one.
 
 mod actions;
@@ -27,7 +27,7 @@ pub enum Addon {
     KubeProxy,
 }
 
-/// In the order in which they are retired.
+/// The old add-ons with their names, in the order in which they are retired.
 const ADDONS: [(Addon, &str); 5] = [
     (Addon::MetricsServer, "metrics-server"),
     (Addon::Servicelb, "servicelb"),
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_run_saves_further_objects_and_replaces_none() {
+    fn second_run_adds_to_the_saved_addon_objects_and_overwrites_none() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("retired.json");
         let object =

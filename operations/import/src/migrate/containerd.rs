@@ -1,4 +1,4 @@
-//! What Xebec's containerd takes over from the one that the kubelet used: mirrors, credentials and the proxy.
+//! Migrates the mirrors, credentials and proxy settings from the kubelet's containerd to Xebec's containerd.
 
 use std::path::Path;
 

@@ -19,7 +19,7 @@ pub const REGISTRIES: &str = "/etc/xebec/registries.yaml";
 pub const STATIC_PODS: &str = "agent/pod-manifests";
 /// The name suffixes of the flags whose values are secret and not printed.
 const SECRET_FLAGS: [&str; 4] = ["token", "access-key", "secret-key", "s3-proxy"];
-/// The directories that go away with the old installation.
+/// The directories that are removed together with the old installation.
 const OLD_DIRECTORIES: [&str; 4] = [
     "/etc/rancher/",
     "/var/lib/rancher/",
@@ -47,7 +47,7 @@ pub struct Plan {
     pub(super) old_service: &'static str,
     pub(super) service: Service,
     pub(super) settings: Translated,
-    /// What must be done before the plan can be applied.
+    /// The steps that the operator must take before the plan can be applied.
     pub(super) preconditions: Vec<String>,
     files: Vec<NewFile>,
     own: OwnFlags,
@@ -75,7 +75,8 @@ impl Plan {
         (self.own.role)(self.service.role)
     }
 
-    /// `arguments` are the names and values of the old kubelet's flags. `files` are read before those that the flags name.
+    /// Translates the old kubelet's settings and adds them to the plan. `arguments` are the names and values of its flags. The
+    /// configuration `files` are read before the files that the flags name.
     pub(super) fn add_kubelet(
         &mut self,
         arguments: &[(String, String)],
@@ -117,7 +118,7 @@ impl Plan {
         }
     }
 
-    /// Keeps the variables for proxies, S3 and trusted CAs.
+    /// Adds to the plan the old unit's environment variables for proxies, S3 and trusted CAs.
     pub(super) fn add_environment(&mut self, unit: &Unit) {
         let is_kept = |name: &str| {
             name.to_uppercase().ends_with("_PROXY")
@@ -147,7 +148,7 @@ impl Plan {
         });
     }
 
-    /// Copies a file, or the files below a directory, if it exists.
+    /// Adds to the plan the copying of a file, or of the files below a directory, if `source` exists.
     pub(super) fn add_copy(&mut self, source: &Path, target: &Path) -> Result<()> {
         if source.is_file() {
             self.files.push(NewFile {
@@ -159,7 +160,7 @@ impl Plan {
         self.add_copies(source, target, |_| true)
     }
 
-    /// Copies the entries of a directory whose names are wanted.
+    /// Adds to the plan the copying of those entries of a directory whose names `is_wanted` accepts.
     pub(super) fn add_copies(
         &mut self,
         source: &Path,
@@ -271,7 +272,7 @@ pub fn section(title: &str, lines: &[String]) {
     }
 }
 
-/// The sorted names in a directory, without hidden ones; none if it is no directory.
+/// Returns the sorted names of a directory's entries, without hidden ones. The list is empty if the path is not a directory.
 pub fn names_in(directory: &Path) -> Result<Vec<String>> {
     if !directory.is_dir() {
         return Ok(Vec::new());

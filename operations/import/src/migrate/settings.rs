@@ -1,4 +1,4 @@
-//! The flags of Xebec that old settings turn into, and the old settings that turn into none. Pure.
+//! The Xebec flags into which the old installation's settings are translated, and the old settings that have no equivalent. Pure.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use flag_sources::k3s::{Environment, Role, Translation};
 pub struct Setting {
     /// The flag's name, without dashes.
     pub name: String,
-    /// None for a switch that is on.
+    /// The flag's value, or `None` for a boolean flag that is given without one.
     value: Option<String>,
 }
 
@@ -29,7 +29,7 @@ impl Setting {
         }
     }
 
-    /// Reads `--name` or `--name=value`.
+    /// Parses `--name` or `--name=value`.
     fn parse(word: &str) -> Self {
         let word = word.trim_start_matches('-');
         match word.split_once('=') {
@@ -38,13 +38,13 @@ impl Setting {
         }
     }
 
-    /// The value, which is `true` for a switch.
+    /// Returns the flag's value, which is `true` for a flag that is given without one.
     pub fn value(&self) -> &str {
         self.value.as_deref().unwrap_or("true")
     }
 }
 
-/// The flag as a word of a command line.
+/// Formats the flag as a command-line argument.
 impl fmt::Display for Setting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.value {
@@ -54,17 +54,17 @@ impl fmt::Display for Setting {
     }
 }
 
-/// What becomes of old settings.
+/// The result of translating the old installation's settings: Xebec flags, notes, and unsupported settings.
 #[derive(Default)]
 pub struct Translated {
-    /// Flags of Xebec, from the weakest to the strongest.
+    /// The resulting Xebec flags, from the lowest priority to the highest.
     pub flags: Vec<Setting>,
     pub notes: Vec<String>,
     pub unsupported: Vec<String>,
 }
 
 impl Translated {
-    /// Adds what one flag of k3s means to `command`. `source` is the place that messages name.
+    /// Translates one k3s flag for `command`, and adds the result. `source` says where the flag was set, for messages.
     pub fn add_k3s(&mut self, command: &Role, source: &str, name: &str, value: &str) {
         let mut translation = Translation::new(command, &Environment::new());
         translation.add(&[format!("--{name}={value}").into()], Some(source));
@@ -85,7 +85,7 @@ impl Translated {
         self.unsupported.extend(kubelet.unsupported);
     }
 
-    /// The flags that no later one overrides or repeats.
+    /// Returns the flags that are in effect: those that no later flag overrides or repeats.
     pub fn effective(&self, known: &Flags) -> Vec<&Setting> {
         let counts = |(at, flag): &(usize, &Setting)| {
             let is_list = known.find(&flag.name).is_some_and(|flag| flag.is_list);
@@ -98,7 +98,7 @@ impl Translated {
     }
 }
 
-/// The name without its dashes, and the value, which is `true` for a switch.
+/// Splits a flag into its name without dashes and its value, which is `true` if the flag has none.
 pub fn split_flag(flag: &str) -> (&str, &str) {
     let flag = flag.trim_start_matches('-');
     flag.split_once('=').unwrap_or((flag, "true"))

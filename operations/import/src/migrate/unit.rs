@@ -115,7 +115,7 @@ impl Unit {
     }
 }
 
-/// The `KEY=VALUE` lines of a file; a backslash at the end continues a line.
+/// Parses the `KEY=VALUE` lines of a file. A backslash at the end of a line continues it.
 fn assignments(text: &str) -> Vec<(String, String)> {
     let lines = text
         .lines()
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_is_read_as_systemd_reads_it() {
+    fn unit_command_line_is_parsed_as_systemd_parses_it() {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(
             folder.path().join("old"),

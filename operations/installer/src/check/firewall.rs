@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_firewall_gets_its_own_fix() {
+    fn suggested_fix_matches_the_detected_firewall() {
         let (reject, ufw) = (
             json!({"reject": {}}),
             json!({"jump": {"target": "ufw-before-input"}}),

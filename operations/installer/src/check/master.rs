@@ -1,4 +1,4 @@
-//! Whether the master to join is reachable, and its clock agrees with ours.
+//! Checks that the master to join is reachable, and that its clock agrees with this machine's.
 
 use std::time::Duration;
 

@@ -56,7 +56,7 @@ fn unwritable(setting: &str, path: &Path, error: &io::Error, is_root: bool) -> P
     }
 }
 
-/// Finds a link to a disk that is not mounted, and data of k3s or of a much later version.
+/// Checks the data directory for a link to a disk that is not mounted, and for data of k3s or of a much later version.
 fn contents(Options { role, .. }: &Options, is_root: bool) -> Option<PreflightFailure> {
     let linked = DataDisk::new(role.service, None, &role.data_dir).check();
     let (what, fix) = match linked {
@@ -85,7 +85,7 @@ fn folder(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Root passes the test of permissions in `/proc` and `/sys`, but cannot create files there.
+/// Returns whether `path` is on procfs or sysfs, where root passes the permission test but cannot create files.
 fn is_of_the_kernel(path: &Path) -> bool {
     statfs(path)
         .is_ok_and(|found| [PROC_SUPER_MAGIC, SYSFS_MAGIC].contains(&found.filesystem_type()))
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_permission_is_an_error_only_for_root() {
+    fn permission_denied_on_a_path_is_fatal_only_for_root() {
         for (kind, is_root, is_fatal) in [
             (ErrorKind::PermissionDenied, false, false),
             (ErrorKind::PermissionDenied, true, true),

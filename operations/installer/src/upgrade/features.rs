@@ -1,4 +1,4 @@
-//! What a cluster uses that an older version would ignore.
+//! Detects the features in use that an older version would ignore, before a downgrade.
 
 use admin::{kubernetes_version, member};
 use anyhow::{Result, ensure};

@@ -176,7 +176,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// When a node's agent last reported.
+    /// Returns the time of the last heartbeat of a node's agent.
     pub async fn heartbeat(&self, node: &str) -> Result<Option<MicroTime>> {
         let leases = Api::<Lease>::namespaced(self.client().await?, "kube-node-lease");
         Ok(leases

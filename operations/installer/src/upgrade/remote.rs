@@ -40,7 +40,7 @@ impl fmt::Display for Build {
     }
 }
 
-/// One start of a service.
+/// A running instance of the service: its invocation id and its build.
 #[derive(PartialEq, Eq)]
 pub struct Running {
     pub invocation: String,

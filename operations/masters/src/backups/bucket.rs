@@ -27,7 +27,7 @@ const RETRIES: usize = 3;
 const NO_PROXY: &str = "none";
 const AMAZON: &str = "s3.amazonaws.com";
 
-/// The values of the flags `--etcd-s3-*`, under the rest of their names.
+/// The values of the `--etcd-s3-*` flags. Each field is named after its flag without that prefix.
 #[derive(Default)]
 pub struct BucketOptions {
     pub endpoint: Option<String>,
@@ -39,7 +39,7 @@ pub struct BucketOptions {
     pub secret_key: Option<String>,
     pub session_token: Option<String>,
     pub bucket: Option<String>,
-    /// Whether the bucket is a part of the host name. By default it is so only at Amazon.
+    /// Whether the bucket's name is part of the host name (virtual-hosted style). By default that is the case only for Amazon.
     pub lookup_by_dns: Option<bool>,
     pub region: String,
     pub folder: Option<String>,
@@ -316,7 +316,8 @@ async fn read_part(file: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>> {
 mod tests {
     use super::*;
 
-    /// Answers as Amazon does for a bucket with Object Lock: first a stalled upload, and a listing with a key like `prod//notes`.
+    /// Serves a fake Amazon S3 bucket with Object Lock. It first rejects an upload as stalled, and its listing has a key like
+    /// `prod//notes`.
     async fn amazon(listener: tokio::net::TcpListener) {
         use tokio::io::AsyncWriteExt;
         let listing = "<ListBucketResult><Contents><Key>prod/a.snapshot</Key><Size>5</Size><LastModified>2030-01-01T00:00:00Z</LastModified>\

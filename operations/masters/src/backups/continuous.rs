@@ -34,7 +34,7 @@ pub use progress::Status;
 use times::Times;
 
 const FIX: &str = "check that the bucket or folder of the continuous backup can be read and written; if it is full, lower --continuous-backup-retention; it is retried";
-/// How long changes are collected for one segment.
+/// How long the store's changes are collected into one segment of the continuous backup.
 const INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 3_000 });
 /// How often the leader records that it is idle, and checks that the archive still has its snapshot. This is far below the five minutes of
 /// history that compaction leaves.
@@ -42,11 +42,11 @@ const HOUSEKEEPING: Duration = INTERVAL.saturating_mul(20);
 
 pub struct Options {
     pub archive: Archive,
-    /// How far back a restore can go, at least.
+    /// The minimum period into the past to which a restore is possible.
     pub retention: Duration,
 }
 
-/// One master's part in the backup.
+/// The continuous backup as it runs on one master.
 pub(super) struct Backup {
     archive: Archive,
     retention: Duration,

@@ -38,7 +38,7 @@ impl Folder {
         self.path.join(self.name(taken))
     }
 
-    /// Our files with this ending after their name, the newest first.
+    /// Lists this master's snapshot files whose names have the suffix `ending`, with their times, the newest first.
     fn list(&self, ending: &str) -> Result<Vec<(Timestamp, PathBuf)>> {
         let ours = |entry: std::fs::DirEntry| {
             let name = entry.file_name().into_string().ok()?;
@@ -69,7 +69,7 @@ impl Folder {
             .max())
     }
 
-    /// Makes the directory and clears what a crash left; returns the free bytes.
+    /// Creates the snapshot directory and removes the leftovers of a crash. Returns the free bytes on its disk.
     pub fn prepare(&self) -> Result<u64> {
         atomic_file::private_folder(&self.path)?;
         for (_, draft) in self.list(DRAFT)? {

@@ -24,7 +24,7 @@ pub fn status(file: &Path) -> Result<SnapshotStatus> {
     })
 }
 
-/// Makes the data directory of one member of a new cluster.
+/// Restores a snapshot file into the data directory of one member of a new cluster.
 pub fn restore(file: &Path, options: &RestoreOptions) -> Result<()> {
     if !etcd_snapshot::is_snapshot(file) {
         return raft_store::restore(file, options).map_err(|error| anyhow!(describe(&error)));

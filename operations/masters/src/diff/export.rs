@@ -11,7 +11,8 @@ pub fn prepare_export(objects: &mut [Value]) {
     forget_uids(objects);
 }
 
-/// Objects come after what contains them, and workloads after their claims, which controllers would replace with empty ones.
+/// Returns an object's rank in the order of creation. Objects come after what contains them, and workloads after their claims, which
+/// controllers would otherwise replace with empty ones.
 fn order_of_creation(object: &Value) -> usize {
     const FIRST: [&str; 7] = [
         "Namespace",

@@ -9,9 +9,9 @@ use jiff::Timestamp;
 
 const LEASES: &[u8] = b"/registry/leases/";
 const LONGEST_DELAY: Duration = Duration::from_millis(500);
-/// The delay is at most the Lease's duration divided by this.
+/// The divisor of a Lease's duration that gives the maximum delay of its renewal.
 const DELAYS_PER_DURATION: u32 = 30;
-/// The delay is at most the time since the last renewal divided by this, so that a holder can keep its pace.
+/// The divisor of the time since a Lease's last renewal that gives the maximum delay of the next one, so that a holder can keep its pace.
 const DELAYS_PER_INTERVAL: u32 = 4;
 
 /// Returns the key and the new value, if the transaction writes nothing but one Lease.
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_renewal_waits_and_only_for_a_small_part_of_its_lease() {
+    fn only_a_lease_renewal_is_delayed_and_only_by_a_small_part_of_the_duration() {
         let lease = |(holder, duration, second): (&str, Option<i64>, &str)| {
             let time = format!("2030-01-01T00:00:{second}Z");
             let spec = json!({"holderIdentity": holder, "leaseDurationSeconds": duration, "renewTime": time});

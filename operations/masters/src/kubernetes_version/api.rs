@@ -27,7 +27,7 @@ pub struct Change {
     pub dry_run: bool,
 }
 
-/// The response to every request.
+/// The response to every request of the Kubernetes version API: the cluster's version and the masters' progress.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Listing {
@@ -35,9 +35,9 @@ pub struct Listing {
     /// The newest version that the responding master supports.
     pub newest: String,
     pub masters: Vec<Master>,
-    /// Whether the cluster behaves as Xebec 0.4 would, so that it can be rolled back to that.
+    /// Whether the cluster behaves as it would under Xebec 0.4, so that it can be rolled back to that release.
     pub suits_older_masters: bool,
-    /// The objects that were written during the last lowering, which was therefore undone.
+    /// The objects that were written during the last downgrade of the Kubernetes version, and that caused it to be undone.
     pub undone_by: Vec<String>,
 }
 
@@ -45,12 +45,12 @@ pub struct Listing {
 #[serde(rename_all = "camelCase")]
 pub struct Master {
     pub name: String,
-    /// The version with which it has last started, and the feature gates that differed from their defaults.
+    /// The Kubernetes version with which the master last started, and the feature gates that differed from their defaults.
     pub kubernetes: String,
     pub up: bool,
-    /// Whether it is restarting for a change.
+    /// Whether the master is restarting to apply a change of the version or feature gates.
     pub restarting: bool,
-    /// Whether it has the cluster's features and, in a lowering, what it wrote before has been checked.
+    /// Whether the master runs with the cluster's version and feature gates and, in a downgrade, its earlier writes have been checked.
     pub done: bool,
 }
 

@@ -1,5 +1,5 @@
-//! The task with which a master follows changes of the cluster's features: it restarts in its turn, and as the leader it finishes a
-//! lowering. All state is in the store, so a master may be killed at any point.
+//! The task with which a master follows changes of the cluster's Kubernetes version and feature gates: it restarts in its turn, and as the
+//! leader it finishes a downgrade. All state is in the store, so a master may be killed at any point.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use super::obstacles;
 use super::rollout::View;
 use crate::settings::{Current, KEY, Record, SettingsError, update};
 
-/// The interval at which an unfinished change looks at leadership and heartbeats, and the delay after a failed store call.
+/// The interval at which leadership and heartbeats are polled during an unfinished change, and the retry delay after a failed store call.
 const POLL: Duration = Duration::from_secs(1);
-/// How long a master waits for its turn before its health check fails.
+/// How long a master waits for its turn to restart before its health check fails.
 const SLOW_TURN: Duration = Duration::from_secs(120);
 
 pub struct Follower {
@@ -24,7 +24,7 @@ pub struct Follower {
     pub name: String,
     /// The features with which this master has started.
     pub running: Features,
-    /// Whether its admission configuration has a `staticManifestsDir`.
+    /// Whether this master's admission configuration has a `staticManifestsDir`.
     pub has_admission_manifests: bool,
     pub current: Current,
     pub living: LivingMasters,
@@ -45,7 +45,8 @@ impl Follower {
         }
     }
 
-    /// Returns when this master must restart to get the cluster's features. Call it once the master serves, which ends its previous turn.
+    /// Waits until this master must restart to apply the cluster's version and feature gates. Call it once the master serves, which ends
+    /// its previous turn to restart.
     pub async fn restart_due(&self) {
         while let Err(error) = self.follow().await {
             tracing::debug!(%error, "failed to follow the cluster's version of Kubernetes; retrying");
@@ -96,7 +97,7 @@ impl Follower {
         }
     }
 
-    /// Ends this master's previous turn, and takes the next one if the master is outdated and need not wait.
+    /// Ends this master's previous turn to restart, and takes the next turn if the master is outdated and need not wait for another.
     fn take_turn(&self, record: &mut Record, leads: bool, view: &View) {
         record.rollout.serves(&self.name, self.running);
         record

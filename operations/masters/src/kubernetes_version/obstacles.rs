@@ -1,5 +1,5 @@
-//! Finds what is in the way of a change of the Kubernetes version: machines that do not know a higher version, and objects that a lower
-//! version lacks.
+//! Finds what blocks a change of the Kubernetes version: machines that do not support a higher version, and objects that a lower version
+//! does not support.
 
 use api_machinery::versions::Change;
 use api_machinery::{Kind, KindTable, ObjectExt, parse_stored};
@@ -17,10 +17,10 @@ const KUBELET_VERSION: [&str; 3] = ["status", "nodeInfo", "kubeletVersion"];
 const API_SERVER_SIGNER: &str = "kubernetes.io/kube-apiserver-serving";
 /// The number of objects in one read.
 const PAGE: i64 = 200;
-/// The number of obstacles that are named. The rest is counted.
+/// The maximum number of obstacles to a version change that are listed by name. The rest are only counted.
 const MAX_NAMED: usize = 50;
 
-/// The obstacles that were found.
+/// The obstacles to a change of the Kubernetes version that were found.
 #[derive(Default)]
 struct Found {
     named: Vec<String>,
@@ -116,7 +116,8 @@ fn object_obstacle(kind: &Kind, object: &Value, from: Features, to: Features) ->
     })
 }
 
-/// Returns whether a controller or a node makes this object, and would make it again. A pod that asks for a certificate is itself in the way.
+/// Returns whether a controller or a node creates this object, and would create it again. A pod that requests a certificate blocks the
+/// downgrade by itself.
 fn is_made_by_xebec(kind: &Kind, object: &Value) -> bool {
     match &*kind.kind {
         "ClusterTrustBundle" => object.text(&["spec", "signerName"]) == API_SERVER_SIGNER,
@@ -151,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_agents_prevent_a_raise_and_new_kubelets_a_lowering() {
+    fn old_agents_block_a_kubernetes_upgrade_and_newer_kubelets_block_a_downgrade() {
         let (old, new) = (KubernetesVersion::V1_36, KubernetesVersion::V1_37);
         for (reported, to, is_obstacle) in [
             ("v1.36.0+xebec.0.4.0", new, true),
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn only_objects_that_users_have_asked_for_prevent_a_lowering() {
+    fn only_objects_that_users_requested_block_a_kubernetes_downgrade() {
         let volume = json!({"name": "v", "projected": {"sources": [{"clusterTrustBundle": {"name": "a", "path": "b"}}]}});
         let with_sysctl = |name: &str| json!({"spec": {"securityContext": {"sysctls": [{"name": name, "value": "1"}]}}});
         let with_policy =

@@ -1,4 +1,5 @@
-//! How far the masters are in a change of the cluster's features, and which of them restarts next. Pure.
+//! Tracks the masters' progress in a change of the cluster's Kubernetes version or feature gates, and decides which master restarts next.
+//! Pure.
 
 #[cfg(test)]
 mod tests;
@@ -13,7 +14,8 @@ use crate::settings::Record;
 
 const IMPLIED: Features = Features::of(KubernetesVersion::IMPLIED);
 
-/// A part of the settings record, so that it changes in one transaction with the settings.
+/// The masters' progress in a change of the Kubernetes version or feature gates. It is part of the settings record, so that it changes in
+/// one transaction with the settings.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Rollout {
@@ -22,22 +24,22 @@ pub struct Rollout {
     /// The master that is restarting. It keeps its turn until it is ready or removed, so a change that breaks it breaks no second master.
     pub(super) restarting: Option<String>,
     pub(super) lowering: Option<Lowering>,
-    /// The objects because of which the last lowering was undone.
+    /// The objects that caused the last downgrade of the Kubernetes version to be undone.
     pub(super) undone_by: Vec<String>,
     /// The masters that have last started with admission manifests.
     with_manifests: BTreeSet<String>,
 }
 
-/// A lowering during which a master may still accept writes of the higher version.
+/// A downgrade of the Kubernetes version in progress, during which a master may still accept writes of the higher version.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Lowering {
     pub from: KubernetesVersion,
-    /// The masters that had the lower version before the last search for objects in the way began.
+    /// The masters that already had the lower version when the last search for blocking objects began.
     pub checked: Vec<String>,
 }
 
-/// The masters as one of them sees them.
+/// One master's view of which masters are members and which of them are alive.
 pub(super) struct View {
     pub members: Vec<String>,
     /// The members that have a heartbeat.
@@ -62,7 +64,7 @@ impl Rollout {
         }
     }
 
-    /// Records that `master` serves with `features`, which ends its turn.
+    /// Records that `master` serves with `features`, which ends its turn to restart.
     pub(super) fn serves(&mut self, master: &str, features: Features) {
         self.runs(master, features);
         self.restarting.take_if(|holder| holder == master);
@@ -92,7 +94,7 @@ impl Rollout {
         recorded.unwrap_or_else(|| IMPLIED.to_string())
     }
 
-    /// Forgets what the masters did, because a restore has replaced them.
+    /// Clears the recorded state of all masters, because a restore has replaced them.
     pub(crate) fn forget_masters(&mut self) {
         self.running.clear();
         self.with_manifests.clear();
@@ -147,7 +149,7 @@ impl Record {
         Ok(())
     }
 
-    /// Returns the masters that have the lower version, if a lowering needs another search for objects in the way. A master could write
+    /// Returns the masters that have the lower version, if a downgrade needs another search for objects that block it. A master could write
     /// such objects until it restarted, so only a search that begins after the last restart is conclusive.
     pub(super) fn due_check(&self, view: &View) -> Option<Vec<String>> {
         let lowering = self.rollout.lowering.as_ref()?;
@@ -158,8 +160,8 @@ impl Record {
         (is_quiet && is_new).then_some(current)
     }
 
-    /// Applies the result of a search that began when the masters in `checked` had the lower version. Objects in the way undo the
-    /// lowering.
+    /// Applies the result of a search for blocking objects that began when the masters in `checked` had the lower version. Any `obstacles`
+    /// undo the downgrade.
     pub(super) fn conclude_check(
         &mut self,
         checked: &[String],

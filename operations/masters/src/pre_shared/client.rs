@@ -20,7 +20,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 
 #[derive(Debug, thiserror::Error)]
 pub enum ExchangeError {
-    /// The only error after which another attempt may succeed.
+    /// The master is unavailable. This is the only error after which a retry may succeed.
     #[error("{0}")]
     Unavailable(String),
     #[error("{0:?} is not of the form https://HOST:6443")]

@@ -1,4 +1,4 @@
-//! What each fault of a member means for the cluster.
+//! Tests of how each fault of a member affects the cluster's redundancy.
 
 use super::*;
 
@@ -53,7 +53,7 @@ fn every_member_fault_is_reported_and_lowers_the_failure_tolerance() {
 }
 
 #[test]
-fn an_old_repair_is_shown_while_its_data_is_kept() {
+fn finished_repair_is_reported_as_long_as_its_old_data_is_kept() {
     let found = assess(3, |member| {
         let mut repair = Repair::default();
         repair.finished_unix_seconds = Some(1);

@@ -1,4 +1,4 @@
-//! What a restore or reset decides: the new revision, and which masters are left out. Pure.
+//! The record of a restore or reset: the new revision, and which masters are left out of the new cluster. Pure.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// The record's key in the store.
 pub const KEY: &[u8] = b"/xebec/reset";
-/// 2026-01-01 in microseconds since the Unix epoch. A clock that shows an earlier time was never set.
+/// The earliest plausible time, 2026-01-01, in microseconds since the Unix epoch. A clock that shows an earlier time was never set.
 const EARLIEST_CLOCK: i64 = 1_767_225_600_000_000;
 /// The minimum revision increase when the clock cannot be used. etcd's documentation suggests this value for a week-old snapshot.
 const LEAST_STEP: i64 = 1_000_000_000;
@@ -69,7 +69,7 @@ impl Former {
 }
 
 impl Record {
-    /// The record of the new `cluster`, whose only member is `own`.
+    /// Creates the reset record of the new `cluster`, whose only member is `own`.
     pub fn new(cluster: u64, own: &Member, formers: &[Former]) -> Self {
         let mut new = Self {
             cluster,

@@ -109,7 +109,7 @@ impl Api {
         members.flat_map(|member| member.peer_urls).collect()
     }
 
-    /// Refuses settings that would take a member's own address away from it.
+    /// Rejects settings that would claim an address which a member of the store uses itself.
     fn check_addresses(&self, settings: &ClusterSettings) -> Result<()> {
         for member in self
             .peer_urls()

@@ -53,7 +53,7 @@ pub struct Original {
     pub is_detached: bool,
 }
 
-/// One start of a master.
+/// The inputs of one start of a master that can change the cluster's settings: its name, its flags and the record of its last start.
 pub struct Start<'a> {
     pub name: &'a str,
     pub flags: &'a Values,
@@ -61,7 +61,7 @@ pub struct Start<'a> {
     pub last: &'a LastStart,
 }
 
-/// What `xebec cluster settings` asks to change.
+/// A request from `xebec cluster settings` to set or unset settings.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Change {

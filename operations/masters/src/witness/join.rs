@@ -18,7 +18,7 @@ use crate::join_token::Token;
 use crate::join_client::{WITNESS, ask};
 use crate::member::{Timers, open_verifying, peer_url};
 
-/// The fix for a witness whose data is of no use any more.
+/// The advice that is shown for a witness whose data is no longer usable.
 pub const JOIN_AGAIN: &str = "replace this witness: `xebec member remove` it if it is listed, delete DATA_DIR/witness, and join with a new token";
 /// The file in `DATA_DIR/witness` that records a completed join. It is written last.
 const FILE: &str = "joined.json";
@@ -61,7 +61,8 @@ pub struct Joined {
 }
 
 impl Joined {
-    /// Joins, unless `folder` shows that it has. `await_address` waits until the machine has the given address, or finds one.
+    /// Joins the cluster, unless `folder` shows that the witness has already joined. `await_address` waits until the machine has the given
+    /// address, or detects one.
     pub async fn begin(
         options: &Options,
         name: String,

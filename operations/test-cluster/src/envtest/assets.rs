@@ -20,14 +20,14 @@ const VERSION: &str = "kubernetes-version";
 const COLLECTORS: &str = "garbage-collector-controller,namespace-controller,persistentvolumeclaim-protection-controller,\
                           persistentvolume-protection-controller,volumeattributesclass-protection-controller";
 
-/// How the API server of a folder differs from the default.
+/// The options in which the API server of an envtest assets folder differs from the default.
 #[derive(Clone, Copy, Hash)]
 pub struct Variant {
     pub collects_garbage: bool,
     pub version: Option<KubernetesVersion>,
 }
 
-/// Creates or updates the folder, also while tests use it, and returns its absolute path.
+/// Creates or updates the envtest assets folder, which is safe while tests use it, and returns its absolute path.
 pub fn create(folder: Option<&Path>, variant: Variant) -> Result<PathBuf> {
     let program = std::env::current_exe().context("cannot find this program")?;
     let folder = std::path::absolute(match folder {

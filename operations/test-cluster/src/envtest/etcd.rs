@@ -1,5 +1,5 @@
-//! The program `etcd` of the folder. It stores nothing: it passes envtest's health check, and names its data directory in the
-//! response. The API server keeps its objects there while it is stopped, so they last as long as they would in etcd.
+//! The stand-in for `etcd` in the envtest assets folder. It stores nothing: it passes envtest's health check, and names its data directory
+//! in the response. The API server keeps its objects there while it is stopped, so they last as long as they would in etcd.
 
 use std::fs::File;
 use std::io::{BufReader, ErrorKind};
@@ -22,7 +22,7 @@ const DATA_DIR_FIELD: &str = "xebecDataDir";
 const STATE_FILE: &str = "xebec.state";
 const ONLY_HEALTH: &str = "this etcd of `xebec envtest` serves only /health; a suite that uses etcd itself needs a real one in TEST_ASSET_ETCD";
 
-/// `HOST:PORT` of the first of the URLs.
+/// Returns the `HOST:PORT` of the first URL in a comma-separated list.
 fn authority(urls: &str) -> Option<&str> {
     urls.strip_prefix("http://")?.split([',', '/']).next()
 }
@@ -92,7 +92,7 @@ impl DataDir {
         }))
     }
 
-    /// The objects of the API server that last used the directory, if any did.
+    /// Loads the objects that the last API server saved in this directory, or an empty state if there was none.
     pub fn load(&self, settings: ClusterSettings) -> Result<State> {
         let mut state = match File::open(&self.file) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(State::new(settings)),

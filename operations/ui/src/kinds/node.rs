@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_problem_has_a_cause_and_a_fix() {
+    fn every_node_problem_has_a_cause_and_a_fix() {
         let of = |conditions: &[(&str, &str, &str)]| {
             let json = |(kind, status, message): &_| json!({"type": kind, "status": status, "message": message});
             let conditions: Vec<_> = conditions.iter().map(json).collect();

@@ -49,7 +49,7 @@ impl<'a> Endpoints<'a> {
             .filter(|_| self.was_read("EndpointSlice"))
     }
 
-    /// A `targetPort` that names no port of the Service's pods.
+    /// Returns a named `targetPort` of the Service that none of its pods has, if there is one.
     fn missing_port(&self, service: &Row) -> Option<String> {
         let key = service.key();
         let mut targets = service.fields["namedTargetPorts"].as_object()?.iter();

@@ -89,7 +89,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_range_is_covered_if_each_of_its_keys_is(
+        fn permissions_cover_a_key_range_exactly_if_they_cover_each_of_its_keys(
             granted in prop::collection::vec(permission(), 0..8),
             asked in permission().prop_filter("has keys", is_valid),
         ) {

@@ -46,7 +46,7 @@ impl Front {
         Ok(self.decoded(self.authorize(check).await?))
     }
 
-    /// Replicates a change that root asks for.
+    /// Applies a change to the users and roles, and replicates it. The caller must have the role `root`.
     async fn change_auth(
         &self,
         change: impl Fn(&mut AuthState) -> Changed,

@@ -1,4 +1,4 @@
-//! `RangeStream` against `Range`, and with writes and a compaction in mid-stream.
+//! Tests that compare `RangeStream` with `Range`, and that write and compact in the middle of a stream.
 
 use prost::Message;
 use raft_store::{PutRequest, RequestOp, TxnRequest};
@@ -61,7 +61,7 @@ fn told(status: Status) -> (Code, String) {
 }
 
 #[tokio::test]
-async fn merged_chunks_are_the_response_or_the_error_of_range() {
+async fn merged_range_stream_chunks_equal_the_response_or_error_of_range() {
     let (front, _dir) = front(Options::default()).await;
     let past = fill(&front, 1).await;
     let now = fill(&front, 2).await;
@@ -103,7 +103,7 @@ async fn merged_chunks_are_the_response_or_the_error_of_range() {
 }
 
 #[tokio::test]
-async fn a_stream_keeps_its_revision_or_ends_with_the_compaction_error() {
+async fn range_stream_keeps_its_revision_or_ends_with_the_compaction_error() {
     let (front, _dir) = front(Options::default()).await;
     fill(&front, 0).await;
     for (byte, limit, compacts, fails) in [
@@ -133,7 +133,7 @@ async fn a_stream_keeps_its_revision_or_ends_with_the_compaction_error() {
 }
 
 #[test]
-fn sort_orders_and_revision_filters_are_unimplemented() {
+fn range_stream_rejects_sort_orders_and_revision_filters_as_unimplemented() {
     let rejection = |change: fn(&mut RangeRequest)| {
         let mut request = RangeRequest::default();
         change(&mut request);

@@ -34,7 +34,7 @@ async fn cluster_of_seven_survives_the_loss_of_three_members() {
     cluster.close().await;
 }
 
-/// A member's disk is lost. A new member takes its place, and counts towards the majority.
+/// Checks that after a member's disk is lost, a new member takes its place and counts towards the majority.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_member_is_replaced_by_a_new_one() {
     let mut cluster = Cluster::found(3).await;
@@ -75,8 +75,8 @@ async fn a_lost_member_is_replaced_by_a_new_one() {
 const WRITES: usize = 120;
 const VALUE_BYTES: usize = 64 * 1024;
 
-/// The link breaks in the middle of a snapshot. What has arrived is not sent again, and a watch on the member that installs the snapshot
-/// gets every event once.
+/// Checks that a snapshot transfer resumes after the link breaks in the middle. Data that has arrived is not sent again, and a watch on the
+/// member that installs the snapshot gets every event once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broken_transfer_of_the_state_goes_on_where_it_broke() {
     let shorten = |config: &mut Config| config.log_segment_bytes = 128 * 1024;

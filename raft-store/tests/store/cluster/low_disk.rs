@@ -1,4 +1,4 @@
-//! A leader whose disk is nearly full.
+//! Tests of a leader whose disk is nearly full.
 
 use raft_store::Error;
 

@@ -29,12 +29,12 @@ impl Disks {
         Ok(disks)
     }
 
-    /// A volume's image.
+    /// Returns the path of a volume's image file.
     pub fn volume(&self, id: &str) -> Result<PathBuf, Status> {
         existing(self.volumes.join(id).join("image"))
     }
 
-    /// A snapshot's image.
+    /// Returns the path of a snapshot's image file.
     pub fn snapshot(&self, id: &str) -> Result<PathBuf, Status> {
         existing(self.snapshots.join(id))
     }

@@ -149,7 +149,7 @@ impl Sidecars {
         }
     }
 
-    /// The volume behind a claim.
+    /// Fetches the PersistentVolume that is bound to a claim.
     async fn volume_of(&self, namespace: &str, claim: &str) -> Result<PersistentVolume> {
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), namespace);
         let claim = claims.get(claim).await?;

@@ -1,4 +1,4 @@
-//! Programs of the system that make devices, file systems and mounts.
+//! Runs the system's programs that create devices, file systems and mounts.
 
 use std::ffi::OsStr;
 use std::path::Path;

@@ -82,7 +82,7 @@ impl Driver {
         Ok(())
     }
 
-    /// The CDI spec of a device. It names the claim, so that the driver remembers through its restarts.
+    /// Returns the path of a device's CDI spec. The spec names the claim, so that the driver remembers it across restarts.
     fn spec(&self, device: &str) -> PathBuf {
         Path::new(CDI_DIRECTORY).join(format!("{}-{device}.json", self.name))
     }

@@ -21,7 +21,7 @@ const POLL: Duration = Duration::from_millis(200);
 /// The name of each device, and whether it is healthy.
 type Devices = Vec<(String, bool)>;
 
-/// The folder `DATA`.
+/// The test driver's data folder, which holds the files `devices` and `journal`.
 #[derive(Clone)]
 struct Data(PathBuf);
 

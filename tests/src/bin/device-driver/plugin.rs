@@ -1,4 +1,5 @@
-//! The device plugin. It prefers its last devices, wants `PreStartContainer`, and registers again when its socket is removed.
+//! The test device plugin. It prefers to allocate its last devices, requests `PreStartContainer` calls, and registers again when its socket
+//! is removed.
 
 use std::path::Path;
 

@@ -78,7 +78,7 @@ pub fn inodes(mount_point: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Frees what [`bytes`] and [`inodes`] took. Fails if they took nothing.
+/// Frees the space and inodes that [`bytes`] and [`inodes`] used up. Fails if they used up nothing.
 pub fn undo(mount_point: &Path) -> io::Result<()> {
     fs::remove_dir_all(mount_point.join("filler"))
 }

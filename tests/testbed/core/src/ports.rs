@@ -13,7 +13,7 @@ use std::os::unix::net::{SocketAddr, UnixListener};
 const PORTS: Range<u16> = 11_000..30_000;
 const TRIES: usize = 1_000;
 
-/// A port on which nobody listens. No other call, in any process, gets it until this process ends.
+/// Returns a port on which nothing listens. No other call, in any process, gets the same port until this process ends.
 pub fn free_port() -> io::Result<u16> {
     let random = || RandomState::new().hash_one(()) as usize % PORTS.len();
     let ports = std::iter::repeat_with(|| PORTS.start + random() as u16);

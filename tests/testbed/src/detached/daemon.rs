@@ -19,10 +19,10 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 /// The number of log lines that a failure shows.
 const SHOWN_LINES: usize = 15;
 
-/// How a process is started.
+/// The parameters with which a daemon process is started.
 #[derive(Serialize, Deserialize)]
 pub struct Launch {
-    /// None for the caller's network.
+    /// The network namespace in which the process runs; `None` for the caller's network.
     pub namespace: Option<PathBuf>,
     pub program: PathBuf,
     pub arguments: Vec<String>,
@@ -33,7 +33,7 @@ pub struct Launch {
 struct Record {
     launch: Launch,
     pid: i32,
-    /// Tells the process from a later one with the same id. None if it ended at once.
+    /// The process's start time, which distinguishes it from a later process with the same id. `None` if it exited at once.
     start_time: Option<u64>,
 }
 
@@ -43,7 +43,7 @@ impl Record {
     }
 }
 
-/// The process of one name, which may not have been started yet.
+/// A handle to a named daemon process, which may not have been started yet.
 pub struct Daemon {
     directory: PathBuf,
     name: String,
@@ -57,7 +57,7 @@ impl Daemon {
         }
     }
 
-    /// All that were ever started in the directory.
+    /// Returns all daemons that were ever started in the directory.
     pub fn all(directory: &Path) -> Vec<Self> {
         let entries = fs::read_dir(directory).into_iter().flatten().flatten();
         let daemons = entries.filter_map(|entry| {
@@ -79,7 +79,7 @@ impl Daemon {
         Ok(serde_json::from_slice(&text)?)
     }
 
-    /// Whether it was ever started.
+    /// Returns whether the daemon was ever started.
     pub fn exists(&self) -> bool {
         self.file(EXTENSION).exists()
     }
@@ -93,7 +93,7 @@ impl Daemon {
         Ok(tail(&self.record()?.launch.log, SHOWN_LINES))
     }
 
-    /// Starts it in a session of its own. What `only_now` adds to the command is left out of later starts.
+    /// Starts the daemon in a session of its own. Changes that `only_now` makes to the command do not apply to later starts.
     pub fn start(&self, launch: Launch, only_now: impl FnOnce(&mut Command)) -> Result<()> {
         let mut command = command_in(launch.namespace.as_deref(), "setsid");
         command.arg(&launch.program).args(&launch.arguments);
@@ -109,7 +109,7 @@ impl Daemon {
         Ok(fs::write(self.file("pid"), format!("{pid}\n"))?)
     }
 
-    /// Starts it as before, unless it still runs.
+    /// Starts the daemon again with its recorded command, unless it is still running.
     pub fn start_again(&self) -> Result<()> {
         let record = self.record()?;
         if record.runs() {
@@ -118,7 +118,7 @@ impl Daemon {
         self.start(record.launch, |_| {})
     }
 
-    /// Sends the signal, and waits until it has ended.
+    /// Sends the signal to the daemon, and waits until it has exited.
     pub fn stop(&self, signal: Signal) -> Result<()> {
         let record = self.record()?;
         if record.runs() {
@@ -130,7 +130,7 @@ impl Daemon {
         })
     }
 
-    /// A log in another folder stays.
+    /// Removes the daemon's record, pid file and log. A log in another folder is kept.
     pub fn remove_files(&self) {
         for extension in [EXTENSION, "pid", "log"] {
             let _ = fs::remove_file(self.file(extension));

@@ -25,9 +25,9 @@ use crate::host::Host;
 use crate::random::Random;
 
 const TUN: &str = "/dev/net/tun";
-/// Each packet's delay differs from the mean by up to this much.
+/// The maximum deviation of a packet's delay from the mean, in percent.
 const JITTER_PERCENT: u64 = 10;
-/// Packets in flight in one direction. The kernel drops further ones, as a router does.
+/// The maximum number of packets in flight in one direction. The kernel drops further ones, as a router does.
 const MAX_PACKETS: usize = 10_000;
 const MTU: usize = 1500;
 
@@ -36,12 +36,12 @@ pub fn can_delay() -> bool {
     File::open(TUN).is_ok()
 }
 
-/// The delayed paths between some hosts. They end when it is dropped.
+/// The delayed network paths between hosts. The delays end when this value is dropped.
 #[derive(Default)]
 pub struct Delays(BTreeMap<[Ipv4Addr; 2], DelayedLink>);
 
 impl Delays {
-    /// Gives each two of the hosts the round trip that the function returns for their indexes. Zero ends a delay.
+    /// Sets the round-trip time between each pair of `hosts` to what `round_trip` returns for their indexes. Zero removes the delay.
     pub fn set(
         &mut self,
         hosts: &[&Host],

@@ -26,7 +26,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Mounts nothing yet, and nothing is unmounted when the value is dropped.
+    /// Returns a handle to the disk of `folder`. It mounts nothing yet, and nothing is unmounted when the value is dropped.
     pub fn of(folder: &Path) -> Self {
         Self {
             mount_point: folder.join("data"),
@@ -67,7 +67,7 @@ impl Disk {
         output(Command::new("umount").arg("-l").arg(&self.mount_point)).map(drop)
     }
 
-    /// From now on nothing reaches the ext4 disk, not even the file system's journal.
+    /// Simulates a power cut: from now on nothing reaches the ext4 disk, not even the file system's journal.
     pub fn cut_power(&self) -> Result<()> {
         let mut shutdown = Command::new("xfs_io");
         shutdown.args(["-x", "-c", "shutdown"]);
@@ -92,7 +92,7 @@ impl Disk {
         };
     }
 
-    /// Gives back what [`Disk::fill`] took, and returns whether there was something.
+    /// Frees the space that [`Disk::fill`] used up, and returns whether there was any.
     pub fn empty(&self) -> bool {
         fill_disk::undo(&self.mount_point).is_ok()
     }

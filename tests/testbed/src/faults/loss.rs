@@ -15,7 +15,7 @@ pub struct PacketLoss {
 }
 
 impl Host {
-    /// Replaces the host's losses: from now on it receives everything but these.
+    /// Replaces the host's packet loss rules with `losses`. All other packets are received.
     pub fn set_losses(&self, losses: &[PacketLoss]) -> Result<()> {
         if self.namespace().is_none() {
             ensure!(losses.is_empty(), "loopback has no links to cut");
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_losses_replace_the_former_ones() {
+    fn new_packet_loss_rules_replace_the_former_ones() {
         let from = Ipv4Addr::new(10, 0, 0, 1);
         let rules = ruleset(&[100, 20].map(|percent| PacketLoss { from, percent }));
         assert!(rules.starts_with("table ip testbed\ndelete table ip testbed\n"));

@@ -12,14 +12,14 @@ pub const SLOW_FSYNC: &str = "libslow_fsync.so";
 /// The library of the package `clock-offset`.
 pub const CLOCK_OFFSET: &str = "libclock_offset.so";
 
-/// The files in a folder that control the libraries.
+/// The files in a folder that control the preloaded libraries for slow fsyncs and clock offsets.
 pub struct Preload {
     delay_file: PathBuf,
     clock_file: PathBuf,
 }
 
 impl Preload {
-    /// The folder must exist before any other call, and its path must be absolute.
+    /// Returns a handle to the control files in `folder`. The folder must exist before any other call, and its path must be absolute.
     pub fn of(folder: &Path) -> Self {
         Self {
             delay_file: folder.join("fsync-delay"),
@@ -51,7 +51,7 @@ impl Preload {
         Ok(environment)
     }
 
-    /// Delays every fsync by this much.
+    /// Delays every fsync of the process by `delay`.
     pub fn set_fsync_delay(&self, delay: Duration) -> Result<()> {
         // The file is replaced as a whole, so that the library never reads half a number.
         let new = self.delay_file.with_extension("new");
@@ -59,7 +59,7 @@ impl Preload {
         Ok(fs::rename(new, &self.delay_file)?)
     }
 
-    /// Makes the time of day wrong by this much.
+    /// Offsets the process's wall clock by `seconds`.
     pub fn set_clock(&self, seconds: i64) -> Result<()> {
         // The file is written in place, since the process has mapped it.
         let mut options = File::options();
@@ -68,7 +68,7 @@ impl Preload {
         Ok(file.write_all_at(&(seconds * 1_000_000_000).to_ne_bytes(), 0)?)
     }
 
-    /// Ends both faults.
+    /// Removes both the fsync delay and the clock offset.
     pub fn reset(&self) -> Result<()> {
         if self.delay_file.exists() {
             self.set_fsync_delay(Duration::ZERO)?;

@@ -129,7 +129,7 @@ fn chart(name: &str, values: Value) -> Value {
 }
 
 #[test]
-fn a_manifest_installs_from_a_repository_and_no_claim_is_deleted() -> Result<()> {
+fn helm_chart_installs_from_a_repository_and_no_persistent_volume_claim_is_deleted() -> Result<()> {
     let Some(setup) = Setup::new()? else {
         return Ok(());
     };
@@ -289,7 +289,7 @@ fn a_chart_that_was_never_deployed_is_installed_again() -> Result<()> {
 }
 
 #[test]
-fn interrupted_manual_helm_upgrade_is_replaced() -> Result<()> {
+fn helm_controller_recovers_a_release_from_an_interrupted_manual_upgrade() -> Result<()> {
     let Some(setup) = Setup::new()? else {
         return Ok(());
     };

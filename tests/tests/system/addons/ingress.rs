@@ -158,7 +158,7 @@ fn gateway_crds_are_installed_but_never_replaced_or_deleted() -> Result<()> {
     serves_beta(deleted, "true")
 }
 
-/// Gives the master the file that a package would have installed.
+/// Provides the master with `text` as the file of Gateway API CRDs that a package would have installed.
 fn provide_gateway_crds(cluster: &mut Cluster, text: &str) -> Result<()> {
     let share = cluster.data_dir().join("share");
     fs::create_dir_all(share.join("xebec"))?;

@@ -20,7 +20,7 @@ use tests::{Cluster, IdentityProvider};
 use account::Api;
 use routes::{Fixture, discover};
 
-/// Concurrent requests.
+/// The number of requests that the test sends concurrently.
 const CONCURRENCY: usize = 24;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

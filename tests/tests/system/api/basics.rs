@@ -226,7 +226,7 @@ fn too_large(kubectl: &Kubectl) -> Result<()> {
     Ok(())
 }
 
-/// After garbage on the port, slow clients and a first restart, the server still serves and has every object.
+/// Checks that the server still serves and has every object after garbage on its port, slow clients and a first restart.
 #[test]
 fn server_survives_garbage_on_its_port_and_kill_9() -> Result<()> {
     let mut cluster = Cluster::control_plane()?;
@@ -264,7 +264,7 @@ fn server_survives_garbage_on_its_port_and_kill_9() -> Result<()> {
     cluster.stop()
 }
 
-/// A second server on the same directory, and a port that is in use, each fail with one clear line.
+/// Checks that a second server on the same directory, and a port that is in use, each fail the start with one clear line.
 #[test]
 fn a_start_that_cannot_work_says_why_in_one_line() -> Result<()> {
     let cluster = Cluster::control_plane()?;

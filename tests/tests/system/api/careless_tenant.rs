@@ -1,4 +1,4 @@
-//! The quick form of `tests/tenants`: one tenant's extreme objects do not disturb another tenant.
+//! The quick form of `tests/tenants`, which checks that one tenant's extreme objects do not disturb another tenant.
 
 use anyhow::{Result, ensure};
 use tests::{binary, example_images, python};

@@ -30,7 +30,7 @@ fn save_again(file: &Path, form: Form) -> Result<String> {
 }
 
 #[test]
-fn a_master_reads_its_files_in_every_form() -> Result<()> {
+fn master_reads_input_files_with_a_byte_order_mark_and_crlf_in_every_encoding() -> Result<()> {
     for form in FORMS {
         let directory = tempfile::tempdir()?;
         let file = |name, text: &str| save(&directory.path().join(name), text, form);
@@ -77,7 +77,8 @@ fn in_folder(folder: &Path, line: &str) -> Result<Command> {
 }
 
 #[test]
-fn a_store_and_its_client_read_their_files_in_every_form() -> Result<()> {
+fn store_and_its_client_read_input_files_with_a_byte_order_mark_and_crlf_in_every_encoding()
+-> Result<()> {
     for form in FORMS {
         let directory = tempfile::tempdir()?;
         let folder = directory.path();

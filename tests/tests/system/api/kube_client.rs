@@ -140,7 +140,7 @@ async fn namespace_goes_with_its_content(client: &Client) -> Result<()> {
     .await
 }
 
-/// A watch that `kill -9` interrupts resumes from the last resourceVersion that it saw, with no duplicate or lost events.
+/// Checks that a watch that `kill -9` interrupts resumes from the last resourceVersion that it saw, with no duplicate or lost events.
 #[tokio::test]
 async fn watches_resume_after_kill() -> Result<()> {
     let mut cluster = Cluster::control_plane()?;

@@ -1,4 +1,4 @@
-//! Logins for teams, through kubectl, against an issuer and webhooks that the tests run.
+//! Tests of the login methods for teams, through kubectl, against an OIDC issuer and webhooks that the tests run.
 
 mod admission_manifests;
 mod masters;

@@ -8,7 +8,7 @@ use tests::{Cluster, contains, eventually};
 const MAP: &str = "configmap xebec-master-names -n kube-system";
 
 #[test]
-fn a_master_lists_its_names_and_forgets_those_of_a_former_master() -> Result<()> {
+fn master_publishes_its_certificate_names_and_removes_those_of_a_former_master() -> Result<()> {
     let cluster = Cluster::control_plane_and(&["--tls-san=api.example.org"])?;
     let kubectl = cluster.kubectl()?;
     let is_current = || {

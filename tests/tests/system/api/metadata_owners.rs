@@ -461,7 +461,7 @@ const MARKS: &[(&str, End)] = &[
     ),
 ];
 
-/// The product's source files without their tests.
+/// Returns the path and text of each of the product's source files, without their tests.
 fn product() -> Vec<(String, String)> {
     let root = repository();
     let mut files = Vec::new();
@@ -555,7 +555,7 @@ fn every_finalizer_label_annotation_and_taint_has_an_owner() {
     report(findings);
 }
 
-/// Finalizers block deletion, so each must be removed by a controller that examines all objects at every start.
+/// Checks that each finalizer is removed by a controller that examines all objects at every start, since finalizers block deletion.
 #[test]
 fn finalizers_are_removed_by_controllers() {
     let finalizers = MARKS.iter().filter(|(name, _)| {

@@ -1,4 +1,4 @@
-//! The API of the kinds that are served by a feature gate, through kubectl. The situations are those of upstream's conformance tests.
+//! Tests, through kubectl, of the kinds that are served behind a feature gate. The situations are those of upstream's conformance tests.
 
 use std::time::Duration;
 
@@ -152,7 +152,7 @@ fn node_requests_a_pod_certificate_and_only_its_signer_answers() -> Result<()> {
 }
 
 #[test]
-fn taint_rules_and_migrations_are_validated_and_listed() -> Result<()> {
+fn device_taint_rules_and_storage_version_migrations_are_validated_and_listed() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
     let rule = json!({"apiVersion": "resource.k8s.io/v1", "kind": "DeviceTaintRule", "metadata": {"name": "r"},

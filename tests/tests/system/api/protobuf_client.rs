@@ -1,5 +1,5 @@
-//! A client that speaks nothing but protobuf, with types that were generated from Kubernetes' own files: what Go's typed clients
-//! send and accept.
+//! Tests with a client that uses only protobuf, with types that were generated from Kubernetes' own files. It sends and accepts what Go's
+//! typed clients do.
 
 use anyhow::{Context, Result, ensure};
 use http::{Method, Request, StatusCode};

@@ -1,4 +1,4 @@
-//! Where a master's calls to an OIDC issuer and to S3 arrive, for each form of the proxy variables. Needs root.
+//! Tests where a master's calls to an OIDC issuer and to S3 arrive, for each form of the proxy environment variables. Needs root.
 
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;

@@ -7,7 +7,7 @@ use tests::{Cluster, Kubectl, Network, Process, eventually};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Serves the content of a file as every external metric.
+/// A fake metrics adapter that serves the content of a file as the value of every external metric.
 const ADAPTER: &str = r#"
 import http.server, json, ssl, sys
 certificate, key, length = sys.argv[1:]

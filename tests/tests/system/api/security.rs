@@ -18,8 +18,8 @@ use tests::{Cluster, binary, contains, eventually, eventually_async, run};
 
 /// The timeout for any step of these tests on a machine with two busy cores.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// A marker that must not appear anywhere on disk, and a control text that must.
-/// The datastore compresses what repeats, so these texts share nothing with each other or with the rest of an object.
+/// A marker text that must not appear anywhere on disk, unlike the control text. The datastore compresses what repeats, so both texts share
+/// nothing with each other or with the rest of an object.
 const MARKER: &str = "Qz7Xk2Jw9Vb4Hy6Zq1Wj8Kx3";
 const CONTROL: &str = "Zx5Qj0Wk7Yv2Xh9Jq4Bz6Vw1";
 
@@ -210,7 +210,8 @@ async fn allowed(client: &Client, method: &str, path: &str, body: Value) -> Resu
 }
 
 #[tokio::test]
-async fn anonymous_users_see_little_and_tokens_are_trusted_by_their_signature() -> Result<()> {
+async fn anonymous_users_reach_only_public_paths_and_cluster_info_is_signed_for_token_discovery()
+-> Result<()> {
     let cluster = Cluster::control_plane()?;
     let stranger = client(&cluster, json!({})).await?;
     for path in ["/healthz", "/livez", "/readyz", "/version"] {

@@ -38,7 +38,8 @@ fn versions(kubectl: &Kubectl) -> Result<String> {
 }
 
 #[test]
-fn a_migration_rewrites_each_object_once_and_trims_the_stored_versions() -> Result<()> {
+fn storage_version_migration_rewrites_each_object_once_and_trims_the_stored_versions() -> Result<()>
+{
     let cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
     let unknown = json!({"apiVersion": "storagemigration.k8s.io/v1", "kind": "StorageVersionMigration", "metadata": {"name": "unknown"},

@@ -181,7 +181,7 @@ fn the_journal_keeps_its_limits_and_can_be_turned_off() -> Result<()> {
 }
 
 #[test]
-fn a_large_deletion_does_not_fill_the_quota() -> Result<()> {
+fn journal_of_a_large_deletion_does_not_fill_the_store_quota() -> Result<()> {
     let cluster = Cluster::control_plane_and(&["--quota-backend-bytes=20000000"])?;
     let kubectl = &cluster.kubectl()?;
     let secret =

@@ -70,9 +70,9 @@ fn draw_change(kubectl: &Kubectl, random: &mut StdRng) -> Result<()> {
         .map(drop)
 }
 
-/// The UID and the replicas of each workload, the UID of each claim, and the number of pods that their controllers keep.
+/// Returns the UID and the replicas of each workload, the UID of each claim, and the number of pods that their controllers keep.
 ///
-/// It includes their owners: a restored claim goes with its StatefulSet only once the controller has adopted it again.
+/// It includes their owners, because a restored claim is deleted with its StatefulSet only once the controller has adopted it again.
 fn workloads(kubectl: &Kubectl) -> Result<Vec<String>> {
     let list = get(kubectl, "-n shop statefulsets,persistentvolumeclaims,pods")?;
     let items = list["items"].as_array().context("no items")?;
@@ -114,7 +114,8 @@ fn create_stateful_set(kubectl: &Kubectl, name: &str) -> Result<()> {
     await_replicas(kubectl, name, 3)
 }
 
-/// Scales StatefulSets down and deletes them, while an operator labels those that are left.
+/// Checks that random scale-downs and deletions of StatefulSets are undone with their claims, while an operator labels the remaining
+/// StatefulSets.
 #[test]
 fn random_mistakes_with_workloads_are_undone_with_their_claims() -> Result<()> {
     let seed = std::env::var("HISTORY_SEED").map_or(Ok(1), |text| text.parse())?;
@@ -163,7 +164,7 @@ fn random_mistakes_with_workloads_are_undone_with_their_claims() -> Result<()> {
     Ok(())
 }
 
-/// `HISTORY_SEED` selects another random run.
+/// Checks that random mistakes are undone, and that the changes of other users are kept. `HISTORY_SEED` selects another random run.
 #[test]
 fn random_mistakes_are_undone_and_the_changes_of_others_stay() -> Result<()> {
     let seed = std::env::var("HISTORY_SEED").map_or(Ok(1), |text| text.parse())?;
@@ -213,7 +214,7 @@ fn random_mistakes_are_undone_and_the_changes_of_others_stay() -> Result<()> {
 }
 
 #[test]
-fn ambiguous_name_of_a_change_is_not_guessed() -> Result<()> {
+fn undo_does_not_guess_which_change_an_ambiguous_name_means() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     let enforce = |level: &str| {
@@ -297,7 +298,7 @@ fn undo_accepts_kubectl_type_names_and_makes_one_plan_for_several_objects() -> R
 }
 
 #[test]
-fn the_undo_of_a_scale_down_brings_back_its_claims() -> Result<()> {
+fn undo_of_a_scale_down_restores_its_persistent_volume_claims() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     let labels = json!({"app": "db"});

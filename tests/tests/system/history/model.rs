@@ -47,7 +47,7 @@ struct Model {
     undoable: Vec<(Value, Undoable)>,
     /// The journal as it was after the last step, newest first.
     journal: Vec<Value>,
-    /// The entries that the current step must add.
+    /// The journal entries that the current step must add.
     expected: Vec<String>,
 }
 
@@ -256,7 +256,7 @@ impl Model {
         }
     }
 
-    /// Compares objects and journal, and returns the ID of the step's first change.
+    /// Compares the cluster's objects and journal with the model, and returns the ID of the step's first change.
     fn verify(&mut self, kubectl: &Kubectl) -> Result<Value> {
         until("the objects are the model's", || {
             let found = read_state(kubectl)?;

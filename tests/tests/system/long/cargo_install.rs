@@ -3,7 +3,7 @@
 use anyhow::Result;
 use tests::{Machine, Network, WEB, across_nodes, binary, ready_nodes};
 
-/// `scripts/build-by-cargo-install.sh` builds the binary for this test.
+/// Checks that the binary from `cargo install` runs pods. `scripts/build-by-cargo-install.sh` builds it for this test.
 #[test]
 fn binary_from_cargo_install_runs_pods() -> Result<()> {
     let program = binary()?.with_file_name("installed/bin/xebec");

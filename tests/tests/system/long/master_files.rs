@@ -28,7 +28,7 @@ fn files(folder: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>> {
     Ok(found)
 }
 
-/// The name of each fault, and the content that it leaves. None removes the file.
+/// Returns the faults to apply to a file, each with its name and the content that it leaves. `None` removes the file.
 fn faults(content: &[u8]) -> [(&'static str, Option<Vec<u8>>); 3] {
     let (middle, mut damaged) = (content.len() / 2, content.to_vec());
     if let Some(byte) = damaged.get_mut(middle) {

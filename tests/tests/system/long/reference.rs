@@ -22,6 +22,6 @@ fn reference_cluster_shows_only_the_disruptions_that_each_step_explains() -> Res
 }
 
 #[test]
-fn the_pods_of_a_node_with_250_notice_no_restart_or_crash() -> Result<()> {
+fn pods_on_a_node_with_250_pods_are_not_disrupted_by_a_xebec_restart_or_crash() -> Result<()> {
     short::run(250)
 }

@@ -7,7 +7,8 @@ use tests::{binary, contains, released};
 
 use crate::chaos::run_chaos;
 
-/// Without the released binary, this version is upgraded to itself. How long clients wait is checked only by the long form.
+/// Checks a rolling upgrade and rollback of masters and nodes under load. Without the released binary, this version is upgraded to itself.
+/// How long clients wait is checked only by the long form.
 #[test]
 fn masters_and_nodes_are_upgraded_and_rolled_back_under_load() -> Result<()> {
     let directory = tempfile::tempdir()?;

@@ -65,7 +65,7 @@ impl Machine {
         })
     }
 
-    /// A shell on this machine.
+    /// Returns a command that runs the shell `script` on this machine.
     fn shell(&self, script: &str) -> Command {
         let namespace = format!("/proc/{}/ns", self.holder.pid());
         let root = self.directory.path();
@@ -158,7 +158,7 @@ impl Operator {
 }
 
 #[test]
-fn every_command_of_the_operators_pages_does_what_they_say() -> Result<()> {
+fn every_command_in_the_operator_manual_does_what_the_manual_says() -> Result<()> {
     let network = Network::new()?;
     let mut operator = Operator {
         meant: Vec::new(),

@@ -14,7 +14,7 @@ const NODES: [&str; 2] = ["worker-1", "worker-2"];
 const CONTAINERS: &str = "get pods -l app=web --sort-by=.spec.nodeName -o jsonpath={.items[*].status.containerStatuses[0].containerID}";
 
 #[test]
-fn nodes_follow_a_new_ca() -> Result<()> {
+fn nodes_switch_to_the_new_ca_during_a_ca_rotation() -> Result<()> {
     let network = Network::new()?;
     let first = network.host(10)?;
     let server = format!("--server=https://{}:6443", first.address);
@@ -109,7 +109,7 @@ fn renews_its_lease(kubectl: &Kubectl) -> Result<()> {
     })
 }
 
-/// Checks that a node that has missed the whole rotation says what to do, and that a new token brings it back.
+/// Checks that a node that has missed the whole rotation reports what to do, and that it rejoins with a new token.
 fn comes_back(master: &Machine, kubectl: &Kubectl, node: &mut Machine) -> Result<()> {
     node.spawn()?;
     let waiting = node.process.take().context("running")?;

@@ -47,7 +47,7 @@ pub(crate) fn start(master: &mut Machine) -> Result<Kubectl> {
     master.kubectl()
 }
 
-/// Returns the masters, and the flag with their server token.
+/// Starts three masters, and returns them with the flag that holds their server token.
 pub(crate) fn three_masters(network: &Network, flags: &[&str]) -> Result<(Vec<Machine>, String)> {
     let mut first = prepare(network, 10, "master-0", flags)?;
     start(&mut first)?;
@@ -106,7 +106,7 @@ fn write(kubectl: &Kubectl, namespace: &str, step: usize) -> Result<()> {
     apply("Secret", &format!("step-{step}"), secret).map(drop)
 }
 
-/// `BACKUP_SEED` selects another random order.
+/// Checks that a restore to a random time has the objects of that time. `BACKUP_SEED` selects another random order.
 #[test]
 fn a_restore_to_a_random_moment_has_the_objects_of_that_moment() -> Result<()> {
     let mut random =
@@ -223,9 +223,10 @@ fn await_upload(s3: &[&str], folder: &Path) -> Result<()> {
     })
 }
 
-/// The test prints how many seconds of writes were lost. `BACKUP_WRITES` delays the loss until that many Secrets exist.
+/// Checks that the cluster is restored from the bucket after all masters were destroyed under load, and prints how many seconds of writes
+/// were lost. `BACKUP_WRITES` delays the loss until that many Secrets exist.
 #[test]
-fn all_masters_are_destroyed_under_load_and_the_bucket_brings_them_back() -> Result<()> {
+fn cluster_is_restored_from_the_bucket_after_all_masters_are_destroyed_under_load() -> Result<()> {
     let weed = cache().context("no home directory")?.join("s3/bin/weed");
     if !weed.exists() {
         tests::skip::because("SeaweedFS is not installed");

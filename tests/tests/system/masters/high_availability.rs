@@ -323,7 +323,7 @@ fn majority_lost(first: Master, second: Master, third: Master) -> Result<()> {
 }
 
 #[test]
-fn a_snapshot_and_the_server_token_bring_a_lost_cluster_back() -> Result<()> {
+fn lost_cluster_is_restored_from_a_snapshot_and_the_server_token() -> Result<()> {
     let network = Network::new()?;
     let mut lost = Master::start(network.host(10)?, "master-1", &[])?;
     lost.kubectl()?.run("create configmap kept")?;

@@ -26,7 +26,7 @@ fn shell(folder: &Path, script: &str) -> Result<Output> {
     )
 }
 
-/// An etcd with a few objects, and their snapshot as `db/saved`.
+/// Starts an etcd with a few objects, and saves its snapshot as `db/saved`.
 fn old_cluster() -> Result<(StoreProcess, Etcdctl)> {
     let etcd = StoreProcess::start(Program::Etcd35, &[])?;
     let etcdctl = Etcdctl::all(&etcd)?.remove(0);

@@ -56,7 +56,8 @@ fn workers_join_with_a_token() -> Result<()> {
     strangers(&kubeconfig, &network.host(12)?, &server, secret)
 }
 
-/// The master gets the address after it has created its certificate, as if a load balancer or a DNS name pointed to it.
+/// Checks that machines can join at an address that the master's certificate does not include. The master gets the address after it has
+/// created its certificate, as if a load balancer or a DNS name pointed to it.
 #[test]
 fn machines_join_at_an_address_that_no_certificate_names() -> Result<()> {
     let network = Network::new()?;

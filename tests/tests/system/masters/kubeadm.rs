@@ -165,7 +165,7 @@ impl Joining {
     }
 }
 
-/// A field of a YAML text of one value per line.
+/// Returns the value of the field `name` in a YAML text that has one value per line.
 fn field<'a>(yaml: &'a str, name: &str) -> Result<&'a str> {
     let name = format!("{name}:");
     let mut lines = yaml.lines();

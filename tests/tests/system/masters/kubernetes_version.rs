@@ -10,7 +10,7 @@ use tests::{
 
 /// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
-/// The commit of the last release that has no choice of the version.
+/// The commit of release 0.4, the last one that offers no choice of the Kubernetes version.
 const V0_4: &str = "6a710e88";
 const CONTAINER: &str = "get pods -o jsonpath={.items[*].status.containerStatuses[0].containerID}";
 const KUBELET: &str = "get nodes -o jsonpath={.items[*].status.nodeInfo.kubeletVersion}";
@@ -51,7 +51,7 @@ fn has_version(masters: &[&Kubectl], minor: &str) -> Result<()> {
 }
 
 #[test]
-fn the_version_is_raised_and_lowered_while_containers_keep_running() -> Result<()> {
+fn kubernetes_version_is_upgraded_and_downgraded_while_containers_keep_running() -> Result<()> {
     let network = Network::new()?;
     let (first, kubectl) = master(&network, 1, &["--kubernetes-version=1.36".into()])?;
     let join = joining(&first, "server", "--join")?;

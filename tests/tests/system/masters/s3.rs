@@ -86,7 +86,7 @@ fn run_copy(s3: &[&str], flags: &[&str], token: &str, data: &Path) -> Result<()>
 }
 
 #[test]
-fn a_lost_machine_comes_back_from_the_bucket_and_the_token() -> Result<()> {
+fn lost_master_is_restored_from_the_s3_bucket_with_the_server_token() -> Result<()> {
     let weed = cache().context("no home directory")?.join("s3/bin/weed");
     if !weed.exists() {
         tests::skip::because("SeaweedFS is not installed");

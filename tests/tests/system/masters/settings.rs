@@ -58,7 +58,7 @@ fn shows(master: &Machine, words: &str) -> Result<()> {
 }
 
 #[test]
-fn neither_a_replacement_nor_a_restore_changes_a_setting() -> Result<()> {
+fn neither_replacing_a_master_nor_a_restore_changes_a_cluster_setting() -> Result<()> {
     let (network, flags) = (
         Network::new()?,
         "--network-backend=vxlan --disable=local-storage",

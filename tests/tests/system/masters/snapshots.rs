@@ -9,9 +9,10 @@ use tests::{Cluster, binary, contains, eventually, run, xebec};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The root key is rotated just before the snapshot, with no restart in between.
+/// Checks that a lost cluster is restored from a scheduled snapshot. The root key is rotated just before the snapshot, with no restart in
+/// between.
 #[test]
-fn a_lost_cluster_comes_back_from_a_scheduled_snapshot() -> Result<()> {
+fn lost_cluster_is_restored_from_a_scheduled_snapshot() -> Result<()> {
     let kept = tempfile::tempdir()?;
     let folder = kept.path().join("snapshots");
     std::fs::write(&folder, "a file is in the way")?;

@@ -94,7 +94,7 @@ fn resource_metrics(masters: &[&Kubectl], nodes: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// An agent remembers other masters than the one that it was configured with, even across a restart.
+/// Checks that an agent starts while its configured master is down, because it remembers the other masters even across a restart.
 #[test]
 fn an_agent_starts_while_its_master_is_down() -> Result<()> {
     let network = Network::new()?;

@@ -11,7 +11,8 @@ use tests::{Cluster, Process, binary, contains, eventually, run, token, xebec};
 
 /// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
-/// It repeats nothing of its object, so the datastore's compression leaves it whole.
+/// A marker text that the test searches for in the witness's data. It repeats nothing of its object, so the datastore's compression leaves
+/// it intact.
 const PLAIN: &str = "Zx5Qj0Wk7Yv2Xh9Jq4Bz6Vw1";
 /// "confidential" in base64.
 const SECRET: &str = "Y29uZmlkZW50aWFs";

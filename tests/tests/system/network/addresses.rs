@@ -30,7 +30,7 @@ fn first_master(network: &Network, flags: impl Fn(&Machine) -> Vec<String>) -> R
     Ok(master)
 }
 
-/// The only machine that has the address.
+/// Waits until exactly one machine has the address, and returns its index.
 fn holder(machines: &[Machine], address: Ipv4Addr) -> Result<usize> {
     eventually("one master has the address", WAIT_TIMEOUT, || {
         let mut holders = Vec::new();
@@ -165,7 +165,7 @@ fn invalid_virtual_ip_for_the_masters_is_rejected() -> Result<()> {
     Ok(())
 }
 
-/// The node whose pod responds at the address.
+/// Sends an HTTP request to the address, and returns the number of the node whose pod responds.
 fn served_by(address: Ipv4Addr) -> Result<usize> {
     let (mut stream, mut response) = (connect(address, 80)?, String::new());
     stream.set_read_timeout(Some(Duration::from_secs(2)))?;
@@ -250,7 +250,8 @@ fn client_keeps_being_served_at_a_pool_address_even_without_a_master() -> Result
     moves_from("power-loss", third)
 }
 
-/// The test has only one node, so that no other node takes over the address if a busy machine delays the standby process.
+/// Checks that a pool address is still served while the agent is dead, and that `xebec halt` releases it. The test has only one node, so
+/// that no other node takes over the address if a busy machine delays the standby process.
 #[test]
 fn pool_address_is_served_while_the_agent_is_dead_and_released_by_xebec_halt() -> Result<()> {
     let network = Network::new()?;
@@ -295,7 +296,7 @@ fn pool_address_is_served_while_the_agent_is_dead_and_released_by_xebec_halt() -
 }
 
 #[test]
-fn without_a_pool_a_service_gets_the_nodes_addresses() -> Result<()> {
+fn load_balancer_service_gets_the_node_addresses_if_there_is_no_pool() -> Result<()> {
     let network = Network::new()?;
     let mut master = Machine::start(network.host(10)?, "server", "node-0", &[])?;
     let (kubectl, address) = (master.kubectl()?, master.host.address);

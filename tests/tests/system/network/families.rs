@@ -173,7 +173,7 @@ fn an_ipv4_cluster_gains_ipv6() -> Result<()> {
 }
 
 #[test]
-fn masters_with_different_flags_follow_the_last_change() -> Result<()> {
+fn masters_with_different_flags_use_the_most_recently_changed_setting() -> Result<()> {
     const RANGE: &str = "--service-node-port-range";
     let network = Network::new()?;
     let flags = ["--disable-agent".to_owned(), format!("{RANGE}=20000-20009")];

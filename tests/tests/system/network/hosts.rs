@@ -175,7 +175,7 @@ impl Site {
 }
 
 #[test]
-fn a_large_upload_arrives_on_every_network() -> Result<()> {
+fn large_upload_reaches_a_pod_on_another_node_on_every_kind_of_network() -> Result<()> {
     let site = Site::start()?;
     for (name, switch, hosts) in WORKING {
         site.arrange(switch, hosts)?;

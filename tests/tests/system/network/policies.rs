@@ -173,7 +173,8 @@ fn policies_hold_across_nodes_from_the_first_packet_and_without_the_agent() -> R
     until(kubectl, "other", &db, true)
 }
 
-/// A server on the worker that admits only `kube-dns` gets the queries of the master's DNS, but no other connection of the master.
+/// Checks that a server on the worker that admits only `kube-dns` gets the queries that the master's DNS forwards, but no other connection
+/// from the master.
 fn forwarded_queries_count_as_those_of_kube_dns(kubectl: &Kubectl, master: &Machine) -> Result<()> {
     kubectl.run_with("apply -f -", STUB_DOMAIN)?;
     let print =

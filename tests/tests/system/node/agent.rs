@@ -76,7 +76,7 @@ fn pod_whose_teardown_fails_reports_it_and_is_eventually_removed() -> Result<()>
     Ok(())
 }
 
-/// Pods with unusual demands. All but one set their node name themselves, which bypasses the scheduler.
+/// The manifest of pods with unusual demands. All but one set their node name themselves, which bypasses the scheduler.
 const DEMANDING: &str = r#"
 apiVersion: node.k8s.io/v1
 kind: RuntimeClass
@@ -217,7 +217,8 @@ fn status(address: &str, path: &str, arguments: &[&str]) -> Result<String> {
     run(&mut command, "")?.ok()
 }
 
-/// Accounts that may access one subresource of `nodes` send requests to the node's own port.
+/// Checks that the agent has the cluster authorize its requests. Accounts that may access one subresource of `nodes` send requests to the
+/// node's own port.
 #[test]
 fn the_agent_delegates_authorization_to_the_cluster() -> Result<()> {
     let (read_only, cadvisor) = (free_port()?, free_port()?);

@@ -67,7 +67,7 @@ fn service_address(kubectl: &Kubectl) -> Result<SocketAddr> {
 }
 
 #[test]
-fn the_example_runs_and_its_service_responds() -> Result<()> {
+fn example_application_runs_and_its_service_responds() -> Result<()> {
     let cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
     let nodes = kubectl.run("get nodes")?;

@@ -9,7 +9,7 @@ use tests::{Cluster, Kubectl, contains, eventually};
 
 const TIMEOUT: Duration = Duration::from_secs(240);
 
-/// A file of `kubepods` or of a cgroup below it, by its names in cgroup v1 and v2.
+/// Returns the path of a control file of `kubepods` or of a cgroup below it, given the file's names in cgroup v1 and v2.
 fn cgroup_file(below: &str, v1: &str, v2: &str) -> PathBuf {
     let root = Path::new("/sys/fs/cgroup");
     let controller = v1.split('.').next().unwrap_or_default();

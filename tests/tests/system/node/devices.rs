@@ -126,7 +126,7 @@ impl Node {
         self.shows(&pod, "{.metadata.name}", "")
     }
 
-    /// What the pod-resources API says of the pod's one container.
+    /// Returns the resources that the pod-resources API reports for the pod's only container.
     fn resources_of(&self, pod: &str) -> Result<ContainerResources> {
         let socket = self.kubelet_dir().join("pod-resources/kubelet.sock");
         let mut runtime = tokio::runtime::Builder::new_current_thread();

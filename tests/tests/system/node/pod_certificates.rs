@@ -17,10 +17,11 @@ use tests::{CLOCK_OFFSET, Cluster, Kubectl, Preload, built, contains, eventually
 /// The timeout for one step on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const SIGNER: &str = "example.com/signer";
-/// The earliest renewal that the API allows is 10 minutes after a certificate's start, and the node adds up to 5.
+/// The clock offset by which a pod certificate's renewal is certainly due. The earliest renewal that the API allows is 10 minutes after a
+/// certificate's start, and the node adds up to 5.
 const PAST_RENEWAL: SignedDuration = SignedDuration::from_mins(16);
 
-/// Reads the key and the certificate for each connection, as a program must that is to see renewals.
+/// A Python TLS server that reads its key and certificate for each connection, as a program must in order to see renewals.
 const SERVER: &str = r#"
 import socket, ssl
 listener = socket.create_server(("0.0.0.0", 8443))
@@ -35,7 +36,8 @@ while True:
         pass
 "#;
 
-/// Verifies the server with the CA on standard input, and prints its subject. It ignores times, since the cluster's clock is set ahead.
+/// A Python TLS client that verifies the server with the CA on standard input, and prints the server's subject. It ignores validity times,
+/// since the cluster's clock is set ahead.
 const CLIENT: &str = r#"
 import socket, ssl, sys
 NO_CHECK_TIME = 0x200000

@@ -39,7 +39,7 @@ async fn next(
 }
 
 #[test]
-fn a_client_on_the_node_follows_the_life_of_a_pod() -> Result<()> {
+fn pods_api_client_on_the_node_sees_the_whole_lifecycle_of_a_pod() -> Result<()> {
     let cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
     let socket = cluster

@@ -14,7 +14,7 @@ use tests::{Cluster, Kubectl, binary, cache, eventually, run};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A program that the test setup has unpacked from Debian.
+/// Returns the path of a program that the test setup has unpacked from a Debian package.
 fn unpacked(name: &str) -> Result<PathBuf> {
     let program = cache().map(|cache| cache.join("runtime").join(name));
     let program = program.filter(|program| program.is_file());
@@ -46,7 +46,7 @@ fn create_pod(kubectl: &Kubectl, name: &str, image: &str, mut spec: Value) -> Re
     })
 }
 
-/// The id of the pod's container, once it runs.
+/// Waits until the pod's container runs, and returns its id.
 fn running(kubectl: &Kubectl, name: &str) -> Result<String> {
     eventually(&format!("{name} runs"), WAIT_TIMEOUT, || {
         let pod: Value = serde_json::from_str(&kubectl.run(&format!("get pod {name} -o json"))?)?;

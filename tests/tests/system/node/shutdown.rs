@@ -62,7 +62,7 @@ fn wait_for_pods(kubectl: &Kubectl) -> Result<()> {
     })
 }
 
-/// A PATH on which `systemctl` says that the system is in that state.
+/// Returns a `PATH` with a fake `systemctl` that reports the system to be in `state`.
 fn path_with_state(folder: &Path, state: &str) -> Result<String> {
     let systemctl = folder.join("systemctl");
     std::fs::write(&systemctl, format!("#!/bin/sh\necho {state}\n"))?;
@@ -91,7 +91,7 @@ fn stop(server: &mut Process) -> Result<()> {
 }
 
 #[test]
-fn pods_stop_in_order_at_a_shutdown_and_come_back_with_their_data() -> Result<()> {
+fn pods_stop_in_order_at_a_system_shutdown_and_restart_with_their_data() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let folder = directory.path();
     let log = || -> Result<Vec<String>> {
@@ -131,7 +131,7 @@ fn pods_stop_in_order_at_a_shutdown_and_come_back_with_their_data() -> Result<()
     })
 }
 
-/// Three masters with nodes, on which the stop of the service is a shutdown. Each logs to `folder/NUMBER.log`.
+/// Starts three masters with nodes, for which a stop of the service looks like a system shutdown. Each logs to `folder/NUMBER.log`.
 fn three_masters(network: &Network, folder: &Path) -> Result<Vec<Machine>> {
     let path = path_with_state(folder, "stopping")?;
     let mut masters: Vec<Machine> = Vec::new();
@@ -173,7 +173,7 @@ fn leader(kubectl: &Kubectl) -> Result<usize> {
 }
 
 #[test]
-fn a_leading_master_stops_its_pods_and_hands_over_at_a_shutdown() -> Result<()> {
+fn leading_master_stops_its_pods_and_transfers_leadership_at_a_system_shutdown() -> Result<()> {
     let (network, directory) = (Network::new()?, tempfile::tempdir()?);
     let folder = directory.path();
     let mut masters = three_masters(&network, folder)?;

@@ -11,7 +11,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 const NAME: &str = "worker";
 const TAKEN: &str = "the Node \"worker\" belongs to another machine";
 
-/// A master without a node, and the flags that join it.
+/// A master without a node, and the flags with which an agent joins it.
 struct Cluster {
     master: Machine,
     kubectl: Kubectl,
@@ -199,7 +199,8 @@ fn follows_its_address(cluster: &Cluster, agent: &mut Machine) -> Result<()> {
     Ok(())
 }
 
-/// The test has no container runtime: the Node is registered anyway, and reports what is missing.
+/// Checks that a Node that a restore has lost is registered again. The test has no container runtime: the Node is registered anyway, and
+/// reports what is missing.
 #[test]
 fn a_node_that_a_restore_lost_registers_again() -> Result<()> {
     let mut cluster = Cluster::start()?;

@@ -144,7 +144,7 @@ fn a_master_evicts_the_pod_that_fills_its_disk_and_no_other() -> Result<()> {
 }
 
 #[test]
-fn master_with_a_full_disk_leaves_the_api_endpoints_and_comes_back() -> Result<()> {
+fn master_with_a_full_disk_leaves_the_api_endpoints_and_later_rejoins_them() -> Result<()> {
     let network = Network::new()?;
     let mut flags = vec!["--disable-agent".to_owned()];
     // The founder leads.

@@ -13,7 +13,7 @@ use tests::{
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 const DAY_SECONDS: i64 = 86_400;
 
-/// `xebec status` as it is run on the machine itself.
+/// Runs `xebec status` on the machine itself.
 fn status(machine: &Machine) -> Result<Output> {
     let mut command = machine.host.command(binary()?);
     let command = command.env_remove("KUBECONFIG").arg("status");
@@ -34,7 +34,7 @@ fn is_healthy(machine: &Machine) -> Result<String> {
     eventually("no problem is left", WAIT_TIMEOUT, || status(machine)?.ok())
 }
 
-/// The body and the status code of an anonymous request.
+/// Sends an anonymous request from `host`, and returns the response's body and status code.
 fn curl(host: &Host, path: &str) -> Result<String> {
     let mut command = host.command("curl");
     command.args(["-sk", "--noproxy", "*", "-m", "10", "-w", " %{http_code}"]);
@@ -193,14 +193,14 @@ fn a_master_waits_for_its_address_and_disks_and_follows_a_new_address() -> Resul
     Ok(())
 }
 
-/// The variables of a process whose clock is wrong by so many days at its start.
+/// Returns the environment variables that make a process start with a clock that is wrong by `days` days.
 fn wrong_clock(clock: &Preload, days: i64) -> Result<Vec<(String, String)>> {
     let environment = clock.environment(None, Some(&built(CLOCK_OFFSET)?))?;
     clock.set_clock(days * DAY_SECONDS)?;
     Ok(environment)
 }
 
-/// kubectl keeps the correct time throughout, while the master's clock jumps.
+/// Checks that the master's certificates are valid after every jump of its clock. kubectl keeps the correct time throughout.
 #[test]
 fn certificates_are_valid_after_every_clock_jump() -> Result<()> {
     let network = Network::new()?;

@@ -19,7 +19,7 @@ const OBJECTS: &str = r#"
 {apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 32Mi}}}}
 "#;
 
-/// A pod whose one container runs the script; `container` and `spec` add to it.
+/// Returns a pod whose only container runs `script`. `container` and `spec` add fields to the container and to the pod's spec.
 fn pod(name: &str, script: &str, container: Value, spec: Value) -> Value {
     let mut pod = json!({
         "apiVersion": "v1", "kind": "Pod",
@@ -89,7 +89,7 @@ fn finishing(new_directory: &str) -> Vec<(Value, String)> {
     ]
 }
 
-/// Pods that do not end by themselves.
+/// Returns the test pods that keep running instead of completing.
 fn staying() -> [Value; 3] {
     let probe =
         json!({"exec": {"command": ["sh", "-c", "sleep 3600 | grep ok"]}, "failureThreshold": 1});
@@ -133,7 +133,8 @@ fn becomes(kubectl: &Kubectl, pod: &str, path: &str, wanted: &str) -> Result<()>
 }
 
 #[test]
-fn ordinary_pods_start() -> Result<()> {
+fn pods_as_helm_charts_write_them_start_or_are_rejected_with_the_kubernetes_message() -> Result<()>
+{
     let network = Network::new()?;
     let host = network.host(11)?;
     let flags = [format!("--advertise-address={}", host.address)];

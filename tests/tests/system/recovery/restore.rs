@@ -51,7 +51,7 @@ pub(super) fn start(master: &mut Machine) -> Result<()> {
     serves(master)
 }
 
-/// `xebec ARGUMENTS --data-dir …` on a machine.
+/// Runs `xebec ARGUMENTS --data-dir …` on a machine, and returns its output.
 pub(super) fn on(machine: &Machine, arguments: &[&str]) -> Result<String> {
     let mut command = machine.host.command(binary()?);
     command

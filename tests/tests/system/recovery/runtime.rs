@@ -79,7 +79,7 @@ impl Node {
         shell(&format!("ctr -a {socket} -n k8s.io {arguments}"))
     }
 
-    /// The id of this node's containerd or shim that has the argument.
+    /// Returns the process id of this node's containerd or shim whose command line contains `argument`.
     fn process(&self, argument: &str) -> Result<String> {
         let own = self.path("containerd").display().to_string();
         let mut all = std::fs::read_dir("/proc")?.flatten();
@@ -170,7 +170,8 @@ fn an_interrupted_exec_fails(node: &Node) -> Result<()> {
     })
 }
 
-/// The test damages the files as a power cut would that comes before the agent has synced the disk.
+/// Checks that a power cut leaves no damaged image and no lease. The test damages the files as a power cut would that comes before the
+/// agent has synced the disk.
 #[test]
 fn a_power_cut_leaves_no_damaged_image_and_no_lease() -> Result<()> {
     let mut node = Node::start()?;

@@ -9,7 +9,8 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const CONFIG_MAP: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: kept}";
 
 #[test]
-fn a_majority_with_a_slow_disk_takes_a_write_that_a_partitioned_master_gets_later() -> Result<()> {
+fn majority_with_a_slow_disk_accepts_a_write_that_reaches_a_partitioned_master_later() -> Result<()>
+{
     let mut testbed = Testbed::start(&Plan::new(3, 0))?;
     let partitioned = testbed.machines[0].kubectl()?;
     let majority = testbed.machines[1].kubectl()?;

@@ -1,4 +1,4 @@
-//! Clients that use the cluster all the time, each in a thread, and note every failure and every move to another server.
+//! Clients that use the cluster continuously, each in a thread, and record every failure and every move to another server.
 
 mod database;
 mod sockets;
@@ -31,7 +31,7 @@ enum Response {
 
 type Request = Box<dyn FnMut() -> Result<Response> + Send>;
 
-/// What one client has seen. Pure.
+/// A record of the responses and incidents that one client has seen. Pure.
 struct Record {
     name: String,
     depends_on: Vec<Part>,
@@ -188,7 +188,7 @@ impl Drop for Clients {
 }
 
 #[test]
-fn client_move_or_failure_is_attributed_to_its_former_server_and_data_loss_to_nothing() {
+fn client_incident_depends_on_the_servers_it_used_and_data_loss_is_never_explained() {
     let mut record = Record::new("client", &[Part::Network]);
     let on = |name: &str| Ok(Response::ServedOn(name.to_owned()));
     let (failed, lost) = (anyhow::anyhow!("reset"), Response::Lost("a row".to_owned()));

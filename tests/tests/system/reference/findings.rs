@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// Something that a step can interrupt, and that a client, a pod or a node depends on.
+/// A part of the reference cluster that a step can interrupt, and that a client, a pod or a node depends on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
     /// A machine with its containers. The restart of its `xebec` process does not interrupt it.
@@ -26,7 +26,7 @@ impl Part {
     }
 }
 
-/// Something that a user would have noticed.
+/// A disruption that a user of the cluster would have noticed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Incident {
     pub subject: String,
@@ -89,7 +89,7 @@ fn a_step_explains_only_the_incidents_that_depend_on_what_it_interrupts() {
 }
 
 #[test]
-fn errors_are_the_lines_with_that_level_and_the_panics_of_one_version() {
+fn log_scan_finds_only_the_error_lines_and_panics_of_the_given_version() {
     let log = "\
 15:04:01Z  INFO xebec: starting xebec version=0.4.0
 15:04:02Z ERROR node: an old fault

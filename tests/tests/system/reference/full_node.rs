@@ -6,12 +6,12 @@ use tests::{Kubectl, contains, eventually};
 use super::TIMEOUT;
 use super::programs::manifest;
 
-/// A node's default limit.
+/// The default limit on the number of pods of a node.
 pub const DEFAULT_PODS: usize = 110;
 const NAMESPACES: usize = 50;
 const PODS_PER_CLAIM: usize = 10;
 
-/// Creates as many StatefulSets of one pod as the node needs to have so many pods.
+/// Creates single-pod StatefulSets until the node has `pods` pods.
 pub fn fill(kubectl: &Kubectl, node: &str, pods: usize) -> Result<()> {
     let present = format!("get pods -A -o name --field-selector=spec.nodeName={node}");
     let room = pods - kubectl.run(&present)?.lines().count();

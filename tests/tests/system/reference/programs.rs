@@ -15,7 +15,7 @@ pub const DATABASE_NODE: &str = MASTERS[1];
 
 pub struct Programs {
     repository: Repository,
-    /// Counts the changes that were deployed.
+    /// The number of changes that have been deployed.
     revision: u32,
 }
 
@@ -102,7 +102,7 @@ pub fn apply(site: &Site, objects: &str) -> Result<()> {
     })
 }
 
-/// A program from conda-forge.
+/// Returns a command for a program that was installed from conda-forge.
 pub fn tool(name: &str) -> Result<Command> {
     let folder = from_conda().with_context(|| format!("no {name}: run scripts/setup-tests.sh"))?;
     Ok(Command::new(folder.join("bin").join(name)))

@@ -9,7 +9,7 @@ use super::state::State;
 use super::{TIMEOUT, full_node};
 
 #[test]
-fn the_pods_of_a_full_node_notice_no_restart_or_crash() -> Result<()> {
+fn pods_on_a_full_node_are_not_disrupted_by_a_xebec_restart_or_crash() -> Result<()> {
     run(full_node::DEFAULT_PODS)
 }
 

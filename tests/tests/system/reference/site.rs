@@ -20,17 +20,17 @@ pub const WORKER: &str = "worker";
 pub const FULL: &str = "full";
 pub const MACHINES: [&str; 5] = [MASTERS[0], MASTERS[1], MASTERS[2], WORKER, FULL];
 
-/// The last bytes of the virtual and pool addresses in the machines' network.
+/// The last byte of the masters' virtual IP in the machines' network.
 const API_VIP: u8 = 99;
 const POOL: [u8; 2] = [200, 219];
 pub const ECHO_ADDRESS: u8 = 210;
 pub const DATABASE_ADDRESS: u8 = 211;
 
-/// The binary under test, on the first master.
+/// The path of the binary under test on the first master.
 pub const BUILD: &str = "/root/build";
 const KUBECONFIG: &str = "/root/kubeconfig";
 const IMAGES: &str = "/var/lib/xebec/agent/images";
-/// The output of all starts of a machine's service. Unlike the journal, it can be read while the machine is off.
+/// The path of the log with the output of all starts of a machine's service. Unlike the journal, it can be read while the machine is off.
 const LOG: &str = "/var/log/xebec.log";
 
 pub struct Site {

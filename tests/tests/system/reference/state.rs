@@ -1,4 +1,4 @@
-//! The nodes and pods of a cluster at rest, and what has happened to them between two such moments.
+//! Snapshots of the nodes and pods of a settled cluster, and the incidents that the difference between two snapshots reveals.
 
 use std::collections::BTreeMap;
 
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_with_a_pending_pod_or_an_incomplete_workload_is_not_at_rest() {
+    fn cluster_with_a_pending_pod_or_an_incomplete_workload_is_not_settled() {
         let pods = |phase: &str| json!([{"status": {"phase": phase}}]);
         assert!(State::of(&json!([]), &pods("Pending")).is_err());
         assert!(State::of(&json!([]), &pods("Succeeded")).is_ok());

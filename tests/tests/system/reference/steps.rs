@@ -1,4 +1,4 @@
-//! What happens to the reference cluster, and which parts each step may interrupt.
+//! The steps that the reference cluster goes through, and the parts that each step may interrupt.
 
 use anyhow::Result;
 use tests::{eventually, firewall_commands};
@@ -8,7 +8,7 @@ use super::programs::DATABASE_NAMESPACE;
 use super::site::{BUILD, FULL, MACHINES, Site, service};
 use super::{TIMEOUT, full_node, monitoring};
 
-/// systemd starts the service again after some seconds.
+/// The command that kills a service's main process with SIGKILL. systemd restarts the service after some seconds.
 const KILL: &str = "systemctl kill --kill-whom=main --signal=KILL";
 
 type Action = Box<dyn Fn(&mut Site) -> Result<()>>;
@@ -31,7 +31,7 @@ fn step(
     }
 }
 
-/// The steps that bring the cluster from the last release to the build.
+/// Returns the steps that upgrade the cluster from the last release to the binary under test.
 pub fn upgrades() -> Vec<Step> {
     // A version may bring another manifest for Traefik. An agent of 0.4 keeps no sessions when it stops or starts.
     let versions = [Part::Api, Part::namespace("traefik"), Part::Sessions];
@@ -45,7 +45,8 @@ pub fn upgrades() -> Vec<Step> {
     ]
 }
 
-/// The other steps that happen once. They follow the upgrades, because 0.4 works with neither the firewall nor a full node.
+/// Returns the steps that run only once, apart from the upgrades. They follow the upgrades, because 0.4 works with neither the firewall nor
+/// a full node.
 pub fn opening() -> Vec<Step> {
     vec![
         // An agent needs some seconds to notice a new firewall.
@@ -61,7 +62,7 @@ pub fn opening() -> Vec<Step> {
     ]
 }
 
-/// The steps that are repeated.
+/// Returns the steps that are repeated in every round of the run.
 pub fn round() -> Vec<Step> {
     let database = [Part::namespace(DATABASE_NAMESPACE)];
     let mut steps = vec![

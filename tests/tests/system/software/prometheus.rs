@@ -1,4 +1,4 @@
-//! Prometheus finds the API servers, nodes and pods by itself, and reads what they measure.
+//! Tests that Prometheus discovers the API servers, nodes and pods by itself, and scrapes their metrics.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The store as etcd's own client meets it: etcdctl against `xebec store`, kill -9 included.
+//! Tests of the store with etcd's own client: etcdctl against `xebec store`, including `kill -9`.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -120,7 +120,7 @@ fn keys_are_deleted_when_their_lease_ends() -> Result<()> {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_by_kill() -> Result<()> {
+fn no_acknowledged_write_is_lost_when_the_store_is_killed() -> Result<()> {
     let mut store = Store::start()?;
     for round in 0..3 {
         for number in 0..10 {
@@ -133,7 +133,7 @@ fn nothing_acknowledged_is_lost_by_kill() -> Result<()> {
     Ok(())
 }
 
-/// The newest revisions are deletes that are compacted away, and the process is then killed. The revision must stay the same.
+/// Checks that the revision stays the same when the newest revisions are deletes that are compacted away, and the process is then killed.
 #[test]
 fn compaction_and_kill_keep_the_revision() -> Result<()> {
     let mut store = Store::start()?;

@@ -1,4 +1,4 @@
-//! Three members of the store as etcd's own client meets them: etcdctl against `xebec store`, kill -9 included.
+//! Tests of three members of the store with etcd's own client: etcdctl against `xebec store`, including `kill -9`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

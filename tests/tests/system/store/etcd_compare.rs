@@ -108,7 +108,7 @@ fn compare_case(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn responses_match_etcds() -> Result<()> {
+async fn store_responses_match_those_of_etcd() -> Result<()> {
     let only = std::env::var("XEBEC_COMPARE").unwrap_or_default();
     let mut differences = Differences::read()?;
     let mut responses = ExpectedResponses::of("alone")?;

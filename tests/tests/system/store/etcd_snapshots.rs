@@ -18,7 +18,7 @@ fn read(etcdctl: &Etcdctl, revision: i64) -> Result<Option<[Value; 2]>> {
 }
 
 #[test]
-fn history_and_leases_are_restored() -> Result<()> {
+fn history_and_leases_are_restored_from_an_etcd_snapshot() -> Result<()> {
     for program in [Program::Etcd34, Program::Etcd35] {
         let etcd = StoreProcess::start(program, &[])?;
         let theirs = Etcdctl::all(&etcd)?.remove(0);

@@ -134,7 +134,8 @@ fn etcdctl_cluster_wide_commands_cover_all_members() -> Result<()> {
     Ok(())
 }
 
-/// Without a majority, the watches of clients that require a leader end, even on the former leader that was left alone.
+/// Checks that requests fail without a quorum. The watches of clients that require a leader end, even on the former leader that was left
+/// alone.
 #[test]
 fn requests_fail_without_a_quorum() -> Result<()> {
     let mut cluster = StoreCluster::found(&[])?;

@@ -333,7 +333,7 @@ fn refuses(arguments: &[&str], variables: &[(&str, String)], expect: &[&str]) ->
     Ok(())
 }
 
-/// An argument, and what its rejection must say.
+/// Invalid arguments, each with the text that its error must contain.
 const WRONG: &[(&str, &str)] = &[
     ("--client-cert-auth=maybe", "--client-cert-auth"),
     ("--heartbeat-interval=abc", "--heartbeat-interval"),

@@ -1,4 +1,4 @@
-//! `xebec run --node`.
+//! Tests of `xebec run --node`, which starts a test cluster with a real node.
 
 use std::net::TcpListener;
 use std::process::Command;
@@ -95,7 +95,7 @@ fn a_real_node_runs_pods_and_leaves_the_machine_as_it_was() -> Result<()> {
 }
 
 #[test]
-fn a_damaged_image_archive_fails_the_start() -> Result<()> {
+fn damaged_image_archive_fails_the_start_of_a_test_cluster_with_a_node() -> Result<()> {
     let home = Home::new()?;
     std::fs::write(home.path("image.tar"), "damaged")?;
     let output = run(

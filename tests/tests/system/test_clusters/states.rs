@@ -14,7 +14,7 @@ const FORMAT_1: &str = r#"{"xebecState":1,"keys":1,"cluster":{"revision":9,"sett
 {"key":"/registry/configmaps/default/old","revision":7,"value":"{\"kind\":\"ConfigMap\",\"apiVersion\":\"v1\",\"metadata\":{\"name\":\"old\",\"namespace\":\"default\",\"uid\":\"1\"},\"data\":{\"a\":\"b\"}}"}
 "#;
 
-/// Objects for every way in which an API server can be made to call `HOST:PORT`.
+/// A manifest with an object for every way in which an API server can be made to call `HOST:PORT`.
 const OF_THE_ORIGINAL: &str = "---
 {apiVersion: v1, kind: Secret, metadata: {name: password}, data: {a: Yg==}}
 ---
@@ -83,7 +83,7 @@ fn a_saved_state_starts_again_and_a_damaged_one_is_refused() -> Result<()> {
 }
 
 #[test]
-fn a_cluster_from_a_snapshot_contacts_nothing_of_the_original() -> Result<()> {
+fn test_cluster_from_a_snapshot_contacts_no_address_of_the_original_cluster() -> Result<()> {
     let (home, port) = (Home::new()?, tests::free_port()?);
     let filled = |text: &str| {
         text.replace("HOST", HOST)

@@ -11,7 +11,7 @@ use super::Workstation;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The stream of rows that the browser gets.
+/// Opens the stream of rows that the browser would get from a running `xebec ui`.
 fn rows_of(page: &mut Background) -> Result<Background> {
     page.says("#token=", WAIT_TIMEOUT)?;
     let (url, token) = page

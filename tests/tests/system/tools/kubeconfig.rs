@@ -1,4 +1,4 @@
-//! `xebec kubeconfig` gives files that the real kubectl takes.
+//! Tests that `xebec kubeconfig` writes files that the real kubectl accepts.
 
 use std::path::Path;
 use std::process::Command;

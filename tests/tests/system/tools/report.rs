@@ -54,7 +54,7 @@ fn has_no_marker(report: &str) -> Result<()> {
 }
 
 #[test]
-fn the_report_has_no_secret_that_a_failure_quotes() -> Result<()> {
+fn xebec_report_redacts_every_secret_that_a_failure_message_quotes() -> Result<()> {
     let mut cluster = Cluster::with_node()?;
     let (kubectl, station) = (
         cluster.kubectl()?,

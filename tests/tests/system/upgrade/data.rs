@@ -56,8 +56,8 @@ fn master_data_and_snapshot_of_0_3_open_completely_and_keep_working() -> Result<
     opens_with_its_snapshot("118910e", |_| Ok(()))
 }
 
-/// The master of version 0.4 has a value in a blob file, and the deletion of a Secret in its journal. A journal forgets nothing in the
-/// first hour.
+/// Checks that a master's data and snapshot from version 0.4 open completely, with their journal. The data has a value in a blob file, and
+/// the deletion of a Secret in its journal. A journal drops nothing in the first hour.
 #[test]
 fn master_data_and_snapshot_of_0_4_open_completely_with_their_journal() -> Result<()> {
     opens_with_its_snapshot("6a710e88", |kubectl| {

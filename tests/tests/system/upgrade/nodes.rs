@@ -153,7 +153,7 @@ spec:
   volumes: [{name: data, persistentVolumeClaim: {claimName: old}}]
 "#;
 
-/// The first release bound pods to nodes, but gave their claims no volumes.
+/// Checks that pods get their volumes after an upgrade from the first release, which bound pods to nodes but gave their claims no volumes.
 #[test]
 fn pods_that_the_first_release_left_without_volumes_get_them() -> Result<()> {
     let directory = tempfile::tempdir()?;

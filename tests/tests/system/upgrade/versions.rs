@@ -60,7 +60,7 @@ fn three_masters(old: &Path, network: &Network) -> Result<(Kubectl, Vec<Machine>
 }
 
 #[test]
-fn a_cluster_skips_a_version_only_when_it_is_stopped() -> Result<()> {
+fn cluster_can_skip_a_minor_version_only_while_all_masters_are_stopped() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let Some(old) = released_at(RELEASES[0], &directory)? else {
         return Ok(());

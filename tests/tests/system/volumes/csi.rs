@@ -12,7 +12,7 @@ use tests::Kubectl;
 
 use driver::Driver;
 
-/// A claim of a class, with more fields.
+/// Returns the manifest of a PersistentVolumeClaim of the StorageClass `class`. `more` adds fields to its spec.
 fn claim(name: &str, class: &str, more: &str) -> String {
     format!(
         "{{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {{name: {name}}}, spec: {{storageClassName: {class}, \
@@ -20,7 +20,7 @@ fn claim(name: &str, class: &str, more: &str) -> String {
     )
 }
 
-/// A pod with the claim of the same name at `/data`.
+/// Returns the manifest of a pod that mounts the claim `claim` at `/data`.
 fn pod(name: &str, claim: &str, node: &str) -> String {
     let node = if node.is_empty() {
         String::new()

@@ -75,7 +75,7 @@ fn local_volume_enforces_its_size_expands_and_is_deleted_with_its_claim() -> Res
     })
 }
 
-/// What a pod has written into its file, in bytes.
+/// Returns the number of bytes that a pod has written into its file.
 fn written(kubectl: &Kubectl, pod: &str) -> Result<u64> {
     let size = kubectl.run(&format!("exec {pod} -- stat -c %s /data/file"))?;
     Ok(size.trim().parse()?)

@@ -9,7 +9,7 @@ use tests::{Cluster, Kubectl, contains, eventually};
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
-/// A cluster with the nodes `a` and `b` and a class of each sort.
+/// Starts a cluster with the nodes `a` and `b`, and a StorageClass of each sort that the tests need.
 fn cluster() -> Result<(Cluster, Kubectl)> {
     let cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
@@ -96,7 +96,7 @@ fn node_of(kubectl: &Kubectl, pod: &str) -> Result<String> {
         .with_context(|| format!("no node: {}", pod["status"]))
 }
 
-/// The node for which the scheduler wants a volume for the claim.
+/// Returns the claim, and the node that the scheduler has selected for its volume.
 fn wanted_on(kubectl: &Kubectl, claim: &str) -> Result<(Value, String)> {
     let claim = get(kubectl, &format!("pvc {claim}"))?;
     let node = claim["metadata"]["annotations"][SELECTED_NODE].as_str();
@@ -149,7 +149,7 @@ fn pod_waits_for_its_new_volume_and_is_scheduled_to_that_volumes_node() -> Resul
 }
 
 #[test]
-fn free_volumes_are_given_to_one_claim_each() -> Result<()> {
+fn available_persistent_volumes_are_bound_to_one_claim_each() -> Result<()> {
     let (_cluster, kubectl) = cluster()?;
     for name in ["one", "two", "three"] {
         pod_with_claim(&kubectl, name, "found")?;

@@ -74,7 +74,7 @@ fn invalid_policy_is_rejected_with_its_file_and_field() {
 }
 
 #[test]
-fn webhook_needs_a_url() {
+fn webhook_from_a_manifest_file_must_have_a_url() {
     for (client, expected) in [
         (json!({"url": "https://localhost/"}), None),
         (json!({}), Some("webhooks[0].clientConfig")),
@@ -97,7 +97,7 @@ fn open(version: KubernetesVersion, directory: &Path) -> Result<Option<Manifests
 }
 
 #[test]
-fn directory_must_be_absolute_and_readable_and_needs_the_gate() {
+fn manifests_directory_must_be_absolute_and_readable_and_needs_the_feature_gate() {
     let folder = tempfile::tempdir().unwrap();
     let missing = folder.path().join("missing");
     let (old, new) = (KubernetesVersion::V1_36, KubernetesVersion::V1_37);

@@ -1,4 +1,4 @@
-//! Matching as a table: a write in, the matched mapping out.
+//! Table tests of matching: each gives a write, and the resource mapping under which it must match.
 
 use std::sync::Arc;
 
@@ -58,7 +58,7 @@ impl ObjectInterfaces for TwoVersions {
     }
 }
 
-/// A write: `OPERATION GROUP/VERSION/RESOURCE[/SUBRESOURCE] [NAMESPACE]/NAME`, with labels `app: web`.
+/// Builds a write from `OPERATION GROUP/VERSION/RESOURCE[/SUBRESOURCE] [NAMESPACE]/NAME`, with the label `app: web`.
 fn write(text: &str) -> Attributes {
     let parts: Vec<&str> = text.split(' ').collect();
     let resource: Vec<&str> = parts[1].split('/').collect();

@@ -81,7 +81,8 @@ impl Hooks {
         }
     }
 
-    /// The hooks of the manifests and of the cache that see this write, each in the order of the policies' names.
+    /// Returns the policies and bindings that apply to this write, from manifest files and from the watch cache. Each group is ordered by
+    /// policy name.
     pub fn for_write(&self, write: &Attributes) -> AllHooks {
         let stored = self.current.get(|| {
             let policies = self.reader.list(GROUP, self.policies, None);

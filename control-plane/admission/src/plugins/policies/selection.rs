@@ -24,7 +24,7 @@ pub(super) struct Invocation<'h> {
 pub(super) struct Misconfigured<'h> {
     pub policy: &'h Policy,
     pub binding: Option<&'h Binding>,
-    /// The reason that users see.
+    /// The description of the misconfiguration that is shown to users.
     pub why: String,
 }
 

@@ -21,7 +21,7 @@ fn pod(name: &str, cpu: Option<&str>) -> Value {
     })
 }
 
-/// The usage that is written along with an object, or why it is refused.
+/// Runs the quota plugin on an object, and returns the quota usage that would be committed with it, or the rejection message.
 async fn plan_commit(
     objects: &Arc<Objects>,
     resource: &str,
@@ -105,7 +105,7 @@ fn claim_status_updates_by_a_resizer_are_checked_against_quota() {
 }
 
 #[test]
-fn scopes_select_pods_and_claims() {
+fn quota_scopes_select_pods_and_claims() {
     let check = |scope: Value, resource: &str, object: Value, expect: bool| {
         let quota = json!({"spec": {"scopeSelector": {"matchExpressions": [scope]}}});
         let found = scope::matches(&quota, "", resource, &object);

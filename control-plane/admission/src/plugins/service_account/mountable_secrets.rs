@@ -1,4 +1,5 @@
-//! `kubernetes.io/enforce-mountable-secrets`: pods of such a service account use only the Secrets that it lists.
+//! Enforces the annotation `kubernetes.io/enforce-mountable-secrets`: the pods of a service account that has it may use only the Secrets
+//! that the account lists.
 
 use api_machinery::{ObjectExt, Reference, Referent};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! Pods of a service account that limits which Secrets are used.
+//! Tests the admission of pods whose service account limits the Secrets that they may use.
 
 use super::*;
 

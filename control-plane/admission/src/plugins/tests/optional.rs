@@ -97,7 +97,7 @@ async fn optional_plugins_without_configuration_mutate_and_reject_as_expected() 
 }
 
 #[tokio::test]
-async fn a_namespace_limits_selectors_and_tolerations() {
+async fn namespace_restricts_the_node_selectors_and_tolerations_of_its_pods() {
     let selectors = json!({"podNodeSelectorPluginConfig": {"clusterDefaultNodeSelector": "pool=a", "a": "pool=a, disk=ssd"}});
     let cluster = only("PodNodeSelector", Some(selectors));
     for (selector, expect) in [

@@ -1,4 +1,4 @@
-//! Permissions that admission checks: who may grant, bind and attest.
+//! Tests the permissions that admission checks: who may grant permissions, bind roles and attest for signers.
 
 use super::*;
 
@@ -45,7 +45,7 @@ async fn permissions_that_are_not_held_cannot_be_granted() {
         .expect("now it is held");
 }
 
-/// Gives jane one permission, in all namespaces.
+/// Grants the test user jane one RBAC rule, in all namespaces.
 fn allow(cluster: &Cluster, rule: Value) {
     let group = "rbac.authorization.k8s.io";
     let role = json!({"metadata": {"name": "extra"}, "rules": [rule]});

@@ -1,4 +1,4 @@
-//! One call of a webhook, and what comes of it: a response, a rejection, or a failure that its `failurePolicy` may ignore.
+//! Makes one call to a webhook. The outcome is a response, a rejection, or a failure that the webhook's `failurePolicy` may ignore.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ pub(super) enum Failure {
     Webhook { code: u16, reason: String },
     /// The webhook denied the write.
     Denied(Status),
-    /// The webhook could not be asked, or its response cannot be applied.
+    /// The webhook could not be called, or its response cannot be applied.
     Impossible(Status),
 }
 

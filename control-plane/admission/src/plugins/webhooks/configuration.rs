@@ -71,7 +71,7 @@ impl Configurations {
         }
     }
 
-    /// The webhooks of the manifests and of the cache that see this write.
+    /// Returns the webhooks that apply to this write, from manifest files and from the watch cache.
     pub fn for_write(&self, write: &Attributes) -> Webhooks {
         let stored = self.prepared.get(|| {
             let mut configurations = self.reader.list(GROUP, self.plural, None);

@@ -273,7 +273,7 @@ fn check_patch(mutating: bool, has_patch: bool, patch_type: Option<&str>) -> Res
     Err(wrong.to_owned())
 }
 
-/// The client's error for a denial.
+/// Builds the error status that the client gets when a webhook denies its write.
 pub(super) fn denied(webhook: &str, denial: Option<Denial>) -> Status {
     let denial = denial.unwrap_or_default();
     let given = |text: Option<String>| text.filter(|text| !text.is_empty());

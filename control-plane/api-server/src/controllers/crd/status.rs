@@ -14,7 +14,7 @@ use super::PATH;
 use crate::handlers::Core;
 use crate::storage::store::Revision;
 
-/// How long to wait for a store that does not respond.
+/// The delay before a CRD's status write is retried when the store does not respond.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// The status that a CRD should have.

@@ -18,7 +18,7 @@ const SKEW: usize = 256;
 /// The size above which a list is abandoned if its client stops reading, because it retains objects that may have been replaced since.
 const HOLDS_MUCH_BYTES: u64 = 1 << 20;
 
-/// Objects that are still to be sent.
+/// The objects of a list response that have not been sent yet.
 struct Remaining {
     objects: std::vec::IntoIter<Arc<CachedObject>>,
     /// The number of chunks that the client has read so far.
@@ -65,7 +65,7 @@ impl ListBody {
         }
     }
 
-    /// Bytes that are still to come.
+    /// Returns the number of bytes of the list that have not been sent yet.
     pub fn remaining(&self) -> u64 {
         self.remaining
     }

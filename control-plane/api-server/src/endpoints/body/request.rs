@@ -22,7 +22,7 @@ const SMALL_BYTES: usize = 64 << 10;
 /// The memory budget for all request bodies that are arriving, and for large ones until their requests end. One user may take half of it.
 static BODIES: LazyLock<Budget> = LazyLock::new(|| Budget::new(256 << 20));
 
-/// A body that is there already, or one that is still arriving.
+/// The body of a request, which is either fully in memory or still arriving from the client.
 pub(crate) enum RequestBody {
     Ready(Bytes),
     Incoming(IncomingBody),
@@ -66,7 +66,7 @@ impl RequestBody {
     }
 }
 
-/// A body with its share of the memory budget for large ones.
+/// A request body together with its reservation in the memory budget for large bodies.
 struct Reserved {
     body: Bytes,
     _reservation: Reservation<'static>,

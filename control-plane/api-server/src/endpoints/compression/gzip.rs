@@ -197,7 +197,7 @@ mod tests {
 
     use super::*;
 
-    /// Bytes with `bits` of entropy each.
+    /// Generates `length` random bytes with `bits` bits of entropy each.
     fn noise(length: usize, bits: u8) -> Vec<u8> {
         let mut state = length as u64;
         let next = |_| {
@@ -220,7 +220,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(100))]
 
         #[test]
-        fn any_mix_of_data_is_decoded_unchanged(
+        fn gzip_round_trips_any_mix_of_compressible_and_incompressible_data(
             parts in prop::collection::vec((prop_oneof![0..3usize, Just(BLOCK_BYTES), 0..3 * BLOCK_BYTES], 0..=8u8), 0..8)
         ) {
             let pieces: Vec<_> = parts.into_iter().map(|(length, bits)| noise(length, bits)).collect();

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use nix::time::ClockId;
 
-/// Processor time without a pause that makes a request costly.
+/// The processor time that a request must use without yielding to count as costly.
 const COSTLY: Duration = Duration::from_millis(4);
 /// The minimum interval at which a thread reads its processor time, which takes a system call.
 const READING_INTERVAL: Duration = Duration::from_millis(1);
@@ -20,7 +20,7 @@ const READING_INTERVAL: Duration = Duration::from_millis(1);
 const SLOTS: u64 = 1 << 10;
 
 thread_local! {
-    /// When this thread last read its processor time, and what it was.
+    /// The time at which this thread last read its processor time, and the value that it read.
     static READING: Cell<(Instant, Duration)> = Cell::new((Instant::now(), processor_time()));
 }
 

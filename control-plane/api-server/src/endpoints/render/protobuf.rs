@@ -28,7 +28,7 @@ const OBJECTS_PER_YIELD: usize = 64;
 /// The minimum size of each chunk of a protobuf list but the last.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// An encoded object as a response.
+/// Builds a response from an object that is already encoded as protobuf.
 pub(super) fn object(
     status: StatusCode,
     shape: Shape,
@@ -53,7 +53,7 @@ pub(super) fn encode(value: &Value) -> Result<ProtobufObject, Status> {
     ProtobufObject::encode(value.to_string().as_bytes()).map_err(Status::internal_error)
 }
 
-/// Objects as a list, or as a list of their metadata.
+/// Renders objects as a protobuf list response, or as a list of only their metadata.
 pub(super) async fn list(
     heavy: &HeavyWork,
     cx: &Context,

@@ -1,6 +1,6 @@
-//! `/healthz`, `/livez`, `/readyz`: whether the server lives, and whether it should get requests.
+//! Serves `/healthz`, `/livez` and `/readyz`, which report whether the server is alive and whether it should get requests.
 //!
-//! They only read what the checks last reported. See docs/adr/0064 for which checks decide the status code.
+//! The handlers only read what the checks last reported. See docs/adr/0064 for which checks decide the status code.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/server/healthz`.
 

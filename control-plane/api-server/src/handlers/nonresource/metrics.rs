@@ -1,4 +1,4 @@
-//! `/metrics` and what is below it. The parameter `component` chooses the page of another part of the master.
+//! Serves `/metrics` and the paths below it. The query parameter `component` selects the metrics of another component of the master.
 
 use api_machinery::Status;
 use auth::query_pairs;

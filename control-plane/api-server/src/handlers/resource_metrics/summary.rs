@@ -1,4 +1,4 @@
-//! An agent's stats: the part of `/stats/summary` that is shown. Pure.
+//! Parses the part of a node agent's `/stats/summary` that the metrics API reports. It does no I/O.
 
 use std::collections::HashMap;
 

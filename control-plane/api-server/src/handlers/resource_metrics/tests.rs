@@ -132,7 +132,7 @@ fn names(list: &Value) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn metrics_come_from_the_agents() {
+async fn resource_metrics_are_fetched_from_the_node_agents() {
     let cluster = cluster().await;
     let nodes = cluster.get(&format!("{METRICS}/nodes")).await;
     assert_eq!(

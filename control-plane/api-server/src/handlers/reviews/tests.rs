@@ -1,4 +1,4 @@
-//! Reviews as `kubectl auth can-i` and webhooks ask them.
+//! Tests the review kinds with the requests that `kubectl auth can-i` and webhooks send.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! `pods/binding`: gives a pod its node, once.
+//! Handles `pods/binding`, which assigns a pod to a node. A pod can be bound only once.
 
 use admission::Operation;
 use api_machinery::versions::since;

@@ -39,7 +39,7 @@ const EXEC: Parameters = &[
 ];
 const PORT_FORWARD: Parameters = &[("ports", Form::Numbers)];
 
-/// The options of a request whose body kind is `kind`; none for those that open no stream.
+/// Builds the connect options object of kind `kind` from the request's query. Returns `None` for a request that opens no stream.
 pub(super) fn options(kind: &str, cx: &Context) -> Option<Value> {
     let parameters = match kind {
         "PodExecOptions" => EXEC,

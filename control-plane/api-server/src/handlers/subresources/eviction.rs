@@ -306,7 +306,7 @@ fn charge(budget: &mut Value, pod: &str) -> Result<(), Status> {
     Ok(())
 }
 
-/// Why a budget allows no disruption.
+/// Returns the message that explains why a disruption budget allows no disruption.
 fn why_none(budget: &Value) -> String {
     let name = budget.name();
     let count = |field: &str| budget.number(&["status", field]).unwrap_or(0);

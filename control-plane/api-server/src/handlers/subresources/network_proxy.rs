@@ -19,7 +19,7 @@ use crate::handlers::Core;
 use crate::proxy::{Destination, ProxyPrefix, forward};
 use crate::registry::Resource;
 
-/// A name as it stands in the URL: `NAME`, `NAME:PORT` or `SCHEME:NAME:PORT`.
+/// A proxy target as it is written in the URL: `NAME`, `NAME:PORT` or `SCHEME:NAME:PORT`.
 #[derive(Debug, PartialEq, Eq)]
 struct SchemeNamePort<'a> {
     is_https: bool,
@@ -249,7 +249,7 @@ fn moved(location: &str) -> Result<Response, Status> {
     Ok(response)
 }
 
-/// The path up to `proxy`, and what follows as the client wrote it.
+/// Splits a request path into the part up to `proxy`, and the rest exactly as the client wrote it.
 fn split_path(path: &str, is_namespaced: bool) -> (&str, &str) {
     // `/api/v1/nodes/NAME/proxy`, `/api/v1/namespaces/NAMESPACE/pods/NAME/proxy`; slashes may be doubled.
     let parts = if is_namespaced { 7 } else { 5 };
@@ -324,7 +324,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_may_have_a_scheme_and_a_port() {
+    fn proxy_target_name_may_have_a_scheme_and_a_port() {
         let check = |text: &str, expect: Option<(bool, &str, &str)>| {
             let found = SchemeNamePort::parse(text, "pod").ok();
             let found = found.map(|w| (w.is_https, w.name, w.port));

@@ -1,4 +1,5 @@
-//! `scale`: how many replicas a workload wants, in the same form for all of them (`kubectl scale`, autoscalers).
+//! Handles the `scale` subresource, which exposes a workload's desired replica count in the same form for all kinds (`kubectl scale`,
+//! autoscalers).
 
 use api_machinery::{
     FieldManager, FieldSet, LabelSelector, ObjectExt, ObjectMutExt, ScaleHandler, Schema, Status,

@@ -205,7 +205,7 @@ async fn csr_approval_cannot_set_the_certificate_and_csr_status_cannot_approve()
     );
 }
 
-/// Every way to send a part of a pod: method, media type, body.
+/// Returns every form of request that can send a part of a pod, each as its verb, media type and body.
 fn variants(
     name: &str,
     field: &str,

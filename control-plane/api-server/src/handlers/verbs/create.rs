@@ -188,7 +188,8 @@ async fn insert(
     ))
 }
 
-/// Says so if the name is taken by an object that waits for its finalizers.
+/// Builds the 409 AlreadyExists error for a name that is taken. The message mentions it if the existing object is waiting for its
+/// finalizers.
 fn already_exists(resource: &Resource, name: &str, existing: Option<&CachedObject>) -> Status {
     let mut status = Status::already_exists(&resource.kind.group, &resource.kind.plural, name);
     if existing.is_some_and(|object| object.parse_without_managed_fields().is_being_deleted()) {

@@ -1,4 +1,4 @@
-//! deletecollection: every object that a list would show, many at once.
+//! Handles `deletecollection`, which deletes every object that a list would return, several at a time.
 
 use api_machinery::Status;
 use futures::{StreamExt, TryStreamExt, stream};

@@ -22,7 +22,7 @@ pub(super) async fn run(
     render::list(&core.heavy, cx, resource, &meta, objects).await
 }
 
-/// The objects that a request is about, or the page of them that it asks for.
+/// Reads the objects that a list request selects, or the requested page of them, with the list's metadata.
 pub(super) async fn read(
     core: &Core,
     cx: &Context,

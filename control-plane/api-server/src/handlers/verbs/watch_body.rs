@@ -85,7 +85,7 @@ impl WatchForm {
         }
     }
 
-    /// How the events become messages of a WebSocket.
+    /// Returns how the watch's events are split into WebSocket messages.
     pub fn messages(&self) -> Messages {
         match self.accepted.format {
             Format::Protobuf => Messages::Frames,

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_annotations_are_ignored() {
+    fn malformed_autoscaler_annotations_are_ignored_in_conversion() {
         let mut object = json!({"metadata": {"annotations": {METRICS: "[{\"type\":5}", BEHAVIOR: "{\"ScaleUp\":[]}"}}, "spec": {"maxReplicas": 3}});
         to_stored(&mut object);
         assert_eq!(

@@ -176,7 +176,7 @@ impl CrdInfo {
         self.served.iter().filter_map(|r| r.view.as_ref())
     }
 
-    /// Takes over the views of the CRD's previous state if its watches continue. This state must not be shared yet.
+    /// Reuses the converted caches (views) of the CRD's previous state, if its watches continue. This state must not be shared yet.
     pub fn inherit_views(&mut self, previous: &Self) {
         if !previous.hands_watches_to(self) {
             return;

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use auth::PeerCertificates;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// Share of a certificate's life after which its holder has renewed it: kubelets do at 70 to 90 percent.
+/// The percentage of a certificate's lifetime after which its holder is assumed to have renewed it. Kubelets renew at 70 to 90 percent.
 const RENEWED_AFTER_PERCENT: u64 = 95;
 /// The cap on a certificate's lifetime in this calculation, because the masters' own certificates are backdated by decades.
 const LONGEST_LIFE_SECONDS: u64 = 365 * 24 * 3600;

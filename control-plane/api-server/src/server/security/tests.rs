@@ -295,7 +295,7 @@ async fn a_node_cannot_gain_access_to_a_secret_through_a_mirror_pod() {
 }
 
 #[tokio::test]
-async fn controllers_act_under_their_roles() {
+async fn controller_requests_are_authorized_by_the_controllers_own_role() {
     let cluster = Cluster::start().await;
     let user = User::controller("namespace-controller");
     let call = |verb: Verb, path: &str| Call {

@@ -35,7 +35,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(250);
 /// All watch caches.
 pub(crate) struct Caches {
     pub(super) store: Arc<dyn Store>,
-    /// Permits for clients' reads of a range.
+    /// The permits that limit how many range reads of the store run at once for clients.
     pub(super) range_reads: Semaphore,
     pub parsed: Parsed,
     /// The caches by key prefix. A custom resource's cache is created when its first key or reader appears.
@@ -334,7 +334,7 @@ impl Caches {
         Ok(objects)
     }
 
-    /// The cache that a key belongs to, and the rest of the key.
+    /// Returns the cache that a store key belongs to, and the rest of the key after that cache's prefix.
     fn owner<'k>(&self, key: &'k [u8]) -> Option<(Arc<KindCache>, &'k str)> {
         let key = std::str::from_utf8(key).ok()?;
         let below = (Bound::Unbounded, Bound::Included(key));

@@ -286,7 +286,7 @@ impl KindCache {
         Ok(Watch::of_changes(watcher))
     }
 
-    /// Replaces everything: the first load, or a new one after history was lost.
+    /// Replaces all objects in the cache, on the first load or on a reload after history was lost.
     pub fn reset(&self, objects: BTreeMap<Arc<str>, Arc<CachedObject>>, revision: Revision) {
         let mut all = Objects::new(self.layout);
         for object in objects.values() {

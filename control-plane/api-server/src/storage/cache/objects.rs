@@ -15,7 +15,7 @@ pub(crate) enum Layout {
     Whole,
     /// The objects, and an index by `spec.nodeName`.
     ByNode,
-    /// Only the keys, and recent changes: the objects are read from the store.
+    /// The cache holds only the keys and recent changes. The objects are read from the store.
     KeysOnly,
 }
 

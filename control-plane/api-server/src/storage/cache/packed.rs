@@ -112,7 +112,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_packed_object_reads_like_a_plain_one(data in prop::collection::btree_map("[a-d]", text(), 0..4), sorted: bool) {
+        fn packed_secret_has_the_same_content_as_the_unpacked_one(data in prop::collection::btree_map("[a-d]", text(), 0..4), sorted: bool) {
             let mut secret = json!({"kind": "Secret", "apiVersion": "v1", "metadata": {"labels": {"a": "b"}}, "data": data, "type": "t"});
             if sorted {
                 secret.sort_all_objects();

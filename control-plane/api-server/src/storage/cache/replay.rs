@@ -32,9 +32,9 @@ struct Replay {
     caches: Arc<Caches>,
     cache: Arc<KindCache>,
     scope: Arc<Scope>,
-    /// The changes up to this revision have been read.
+    /// The revision up to which changes have been read from the store.
     position: Revision,
-    /// The changes after this revision come from the cache.
+    /// The last revision that is replayed from the store. Later changes come from the cache.
     end: Revision,
 }
 

@@ -22,7 +22,7 @@ impl InitialKeys {
         Ok((Self(ring), (RING_KEY.into(), stored)))
     }
 
-    /// The value as the store must hold it: encrypted if its kind is.
+    /// Returns the value in the form that the store must hold, which is encrypted if `key` belongs to a kind that is encrypted at rest.
     pub fn to_stored(&self, key: &[u8], value: Bytes) -> Bytes {
         if is_encrypted(key) {
             self.0.primary().encrypt(key, &value)

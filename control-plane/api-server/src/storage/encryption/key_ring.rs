@@ -33,7 +33,7 @@ impl KeyRing {
         }
     }
 
-    /// The key that encrypts.
+    /// Returns the primary key, which encrypts new values.
     pub(super) fn primary(&self) -> &AesGcmKey {
         &self
             .keys

@@ -14,7 +14,7 @@ use super::transformer::parts;
 use super::{ENCRYPTED_PREFIXES, EncryptionError, SECRETS_PREFIX, is_history};
 use crate::storage::store::{Compare, Entry, KeyRange, Op, Revision, Store, Txn};
 
-/// Entries that one read fetches.
+/// The number of entries that one range read fetches during a key rotation.
 const PAGE_ENTRIES: usize = 100;
 /// The number of values that are written concurrently, so that the store can flush them together.
 const CONCURRENT: usize = 16;
@@ -163,7 +163,7 @@ impl EncryptedStore {
     }
 }
 
-/// Encrypted entries as they are stored, page by page, all at one revision.
+/// A paginated reader of the encrypted entries in their stored form, all at one revision.
 struct Pages {
     range: Option<KeyRange>,
     at: Revision,

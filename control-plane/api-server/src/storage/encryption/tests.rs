@@ -157,7 +157,7 @@ async fn an_interrupted_rotation_is_completed_by_the_next() {
 }
 
 #[tokio::test]
-async fn a_master_that_is_behind_writes_under_the_new_key() {
+async fn master_with_a_stale_key_ring_encrypts_with_the_new_key() {
     let master = master().await;
     let other = open(&master.memory, master.directory.path())
         .await

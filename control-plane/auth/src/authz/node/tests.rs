@@ -163,7 +163,7 @@ fn a_node_may_read_the_objects_that_its_pods_need() {
 }
 
 #[test]
-fn a_node_sees_the_volumes_of_its_pods() {
+fn a_node_may_read_the_claims_and_volumes_of_its_pods() {
     let user = UserInfo {
         name: "system:node:n1".into(),
         groups: vec![GROUP.into()],

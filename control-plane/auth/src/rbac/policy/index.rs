@@ -65,7 +65,7 @@ enum SubjectKind {
     Unknown,
 }
 
-/// One subject of one binding.
+/// One subject of one role binding, to which that binding grants its role.
 #[derive(Clone)]
 pub(super) struct Grant {
     binding: Arc<Binding>,
@@ -118,7 +118,7 @@ impl Index {
         }
     }
 
-    /// The deletions that a full list implies.
+    /// Returns a deletion for each indexed object of this kind that is missing from the full list `listed`.
     fn missing_from(&self, kind: ObjectKind, listed: &[ChangedObject]) -> Vec<ChangedObject> {
         let listed: HashSet<(&str, &str)> = (listed.iter())
             .map(|object| (object.namespace.as_str(), object.name.as_str()))

@@ -127,7 +127,7 @@ fn eviction_time(
         .min()
 }
 
-/// What a rule affects.
+/// The numbers of devices and pods that a DeviceTaintRule affects.
 #[derive(Clone, Copy, Default)]
 struct Counts {
     published: usize,

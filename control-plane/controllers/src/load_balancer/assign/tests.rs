@@ -1,4 +1,4 @@
-//! Tables of competing Services, and a property of any sequence of edits.
+//! Table tests of Services that compete for addresses and ports, and a property test over any sequence of edits.
 
 use super::*;
 
@@ -201,7 +201,8 @@ proptest::proptest! {
     }
 }
 
-/// With a search through all earlier Services for each, this test would take minutes.
+/// Tests that address assignment scales to thousands of Services. If each assignment searched all earlier Services, this test would take
+/// minutes.
 #[test]
 fn thousands_of_services_get_an_address_each_or_share_one() {
     const COUNT: usize = 20_000;

@@ -39,7 +39,7 @@ impl Attachable {
         format!("{CSI}{}^{}", self.driver, self.handle)
     }
 
-    /// The name of its attachment to a node.
+    /// Returns the name of the VolumeAttachment of this volume to `node`.
     pub(super) fn attachment(&self, node: &str) -> String {
         attachment(&self.driver, &self.handle, node)
     }
@@ -53,7 +53,8 @@ fn attachment(driver: &str, handle: &str, node: &str) -> String {
     format!("{ATTACHMENT}{}", hex::encode(digest.finalize()))
 }
 
-/// The attachment of a volume that the node's status names; none if it has no CSI driver.
+/// Returns the name of the VolumeAttachment for a volume that the node's status lists as `unique_name`, or `None` if the volume has no CSI
+/// driver.
 pub(super) fn attachment_of(unique_name: &str, node: &str) -> Option<String> {
     let (driver, handle) = unique_name.strip_prefix(CSI)?.split_once('^')?;
     Some(attachment(driver, handle, node))

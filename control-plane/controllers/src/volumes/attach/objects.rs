@@ -21,9 +21,9 @@ use crate::volumes::uses_volumes;
 
 /// The name of the index of volumes by the unique name under which a node's status lists them.
 const BY_UNIQUE_NAME: &str = "by unique name";
-/// Index: the volume of an attachment.
+/// The name of the index of VolumeAttachments by their volume.
 const BY_VOLUME: &str = "by volume";
-/// Index: the node of every pod with a claim.
+/// The name of the index of pods that have a claim, by their node.
 const USERS_BY_NODE: &str = "with claims by node";
 
 pub(super) struct Objects {

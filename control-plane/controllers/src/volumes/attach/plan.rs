@@ -123,7 +123,7 @@ pub(super) fn is_out_of_service(node: &Node) -> bool {
     taints(node).iter().any(|taint| taint.key == OUT_OF_SERVICE)
 }
 
-/// The volumes that the node says it has mounted or is about to mount: their names by those of their attachments.
+/// Returns the volumes that the node reports as mounted or about to be mounted, as a map from attachment name to volume name.
 pub(super) fn mounted(node: &Node) -> BTreeMap<String, String> {
     let names = node.status.as_ref().and_then(|s| s.volumes_in_use.as_ref());
     let named = |name: &String| Some((attachment_of(name, node.name())?, name.clone()));

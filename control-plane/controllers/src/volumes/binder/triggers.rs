@@ -15,9 +15,9 @@ use crate::support::{Meta, node_name};
 
 /// The name of the index of unclaimed volumes by class.
 pub(super) const FREE: &str = "free by class";
-/// Index: the class of every claim that is not bound.
+/// The name of the index of unbound claims by their StorageClass.
 const UNBOUND: &str = "unbound by class";
-/// Index: the volume that a claim names.
+/// The name of the index of claims by the volume that they name.
 const BY_VOLUME: &str = "by volume";
 /// The value of [`UNBOUND`] for claims that do not specify a class, as opposed to those that request no class.
 const NO_CLASS: &str = "?";

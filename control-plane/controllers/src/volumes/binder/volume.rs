@@ -52,7 +52,7 @@ fn is_provisioned(volume: &PersistentVolume) -> bool {
     volume.annotation(storage::PROVISIONED_BY).is_some()
 }
 
-/// Events for the volume and for the claim.
+/// Returns the Events for a volume and for the claim that it is reserved for but does not match.
 pub(super) fn mismatch_events(
     volume: &PersistentVolume,
     claim: &PersistentVolumeClaim,
@@ -76,7 +76,7 @@ pub(super) fn mismatch_events(
 /// The way in which a volume is reclaimed after its claim is gone.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Reclaim {
-    /// An administrator, or the provisioner that made the volume, takes care of it.
+    /// The binder does nothing. An administrator, or the provisioner that created the volume, reclaims it.
     LeaveAlone,
     /// The volume's files are deleted, and it becomes available again.
     Recycle,

@@ -124,7 +124,7 @@ pub(super) async fn delete_keeping(
     Ok(deleted["keptUntil"].as_str().map(str::to_owned))
 }
 
-/// Brings back the deleted volume of the claim with that UID.
+/// Asks the node's agent to restore the deleted volume of the claim with the UID `claim_uid`.
 pub(super) async fn restore(
     client: &Client,
     node: &Node,

@@ -25,10 +25,12 @@ const FS_TYPE: [&str; 2] = ["csi.storage.k8s.io/fstype", "fstype"];
 pub(super) const PATH: &str = "path";
 const ACCESS_MODES: [&str; 2] = ["ReadWriteOnce", "ReadWriteOncePod"];
 pub(super) const DEFAULT_KEEP_SECONDS: u64 = 24 * 3600;
-/// On a volume: the [`KEEP_DELETED`] of its class when it was made. It applies once the class is deleted.
+/// The annotation on a volume that copies the [`KEEP_DELETED`] value that its StorageClass had when the volume was created. It applies once
+/// the class is deleted.
 const CLASS_KEEP_DELETED: &str = "local.xebec.io/class-keep-deleted";
 
-/// How long a node keeps the volume after its deletion. Its own annotation overrides that of its class.
+/// Returns the number of seconds for which a node keeps the volume after its deletion. The volume's own annotation overrides that of its
+/// class.
 pub(super) fn keep_seconds(
     volume: &PersistentVolume,
     class: Option<&StorageClass>,
@@ -125,7 +127,7 @@ fn is_in_topology(node: &Node, term: &TopologySelectorTerm) -> bool {
     })
 }
 
-/// The PersistentVolume for what an agent has made or restored.
+/// Builds the PersistentVolume for a volume that an agent has created or restored.
 pub(super) fn volume(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,

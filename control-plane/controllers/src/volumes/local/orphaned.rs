@@ -15,7 +15,7 @@ use super::{handle_of, node_of};
 use crate::context::{Context, Queue};
 use crate::support::Meta;
 
-/// Index: the node of every local volume.
+/// The name of the index of local volumes by their node.
 const BY_NODE: &str = "local volumes by node";
 /// The delay before a warning about orphaned volumes, because an agent still reports a deleted volume for a moment.
 const GRACE: Duration = Duration::from_secs(5);
@@ -28,7 +28,7 @@ pub(super) struct Orphaned {
     volumes: Informer<PersistentVolume>,
     recorder: EventRecorder,
     queue: Queue,
-    /// By node: the warning, and when it is due.
+    /// The warning about each node's orphaned volumes and the time at which it is due, by node name.
     due: Mutex<HashMap<String, (String, Instant)>>,
 }
 

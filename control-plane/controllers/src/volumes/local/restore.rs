@@ -46,7 +46,7 @@ impl Local {
         });
     }
 
-    /// Brings the claim's volume back if it was deleted.
+    /// Restores the claim's volume if it was deleted.
     pub(super) async fn restore(&self, claim: &Arc<PersistentVolumeClaim>) -> Outcome {
         let Some(name) = storage::volume_name(claim).filter(|_| !claim.is_deleting()) else {
             return Ok(());
@@ -126,7 +126,7 @@ impl Local {
     }
 }
 
-/// Whether the node is back, or its agent reports other volumes than before.
+/// Returns whether the node is Ready and either was not before, or its agent now reports different kept or used volumes.
 pub(super) fn has_news(old: &Node, new: &Node) -> bool {
     let differs = |name: &&str| old.annotation(name) != new.annotation(name);
     is_ready_node(new) && (!is_ready_node(old) || [local::KEPT, local::USED].iter().any(differs))

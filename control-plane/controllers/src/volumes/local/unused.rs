@@ -76,7 +76,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn a_volume_is_awaited_while_its_claim_may_get_it() {
+    fn unused_volume_is_kept_while_a_claim_may_still_get_it() {
         let check = |uid: &str, node: Value, volume: Value, expect: bool| {
             let claim = json!({
                 "metadata": {"name": "c", "uid": uid, "annotations": {storage::SELECTED_NODE: node}},

@@ -13,7 +13,7 @@ use crate::error::Outcome;
 use crate::support::Meta;
 
 const FINALIZER: &str = "kubernetes.io/vac-protection";
-/// Index: the classes that a claim or volume names.
+/// The name of the index of claims and volumes by the VolumeAttributesClasses that they name.
 const BY_CLASS: &str = "by attributes class";
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {

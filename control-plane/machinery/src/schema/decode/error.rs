@@ -1,4 +1,4 @@
-//! What can be wrong with an object's fields, in the words of upstream's decoder.
+//! The errors of decoding an object's fields, with the messages of upstream's decoder.
 
 use std::fmt;
 
@@ -47,7 +47,7 @@ impl DecodeError {
     }
 }
 
-/// Where a mismatch is: the innermost struct and the path of field names from the root, without indices.
+/// The location of a type mismatch: the innermost struct and the path of field names from the root, without indices.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Location {
     structure: Option<&'static str>,

@@ -1,4 +1,4 @@
-//! Checks and normalises values that are neither struct, list nor map, and names what does not fit.
+//! Validates and normalises scalar values (anything but a struct, list or map), and describes type mismatches for error messages.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,4 @@
-//! Fields of a definition's schema that hold a schema or something else.
+//! Decodes the union fields of a CRD's schema, which hold either a nested schema or another kind of value.
 
 use serde_json::Value;
 

@@ -47,7 +47,7 @@ pub fn in_document_order(document: &[u8], errors: &mut [StrictError]) {
 struct Positions {
     /// The index of each error still to be located, keyed by its path and by whether it is about the first or second occurrence.
     expected: HashMap<(String, u8), usize>,
-    /// For each error the number of errors before it.
+    /// For each error, the number of errors that precede it in the document.
     order: Vec<usize>,
     found: usize,
 }
@@ -61,7 +61,7 @@ impl Positions {
     }
 }
 
-/// Walks a value below a path.
+/// A visitor that walks the JSON value at a path and records the positions of its strict errors.
 struct Walk<'a>(&'a mut Positions, &'a str);
 
 impl<'de> DeserializeSeed<'de> for Walk<'_> {

@@ -1,6 +1,6 @@
-//! Why a text is not JSON, in the words of Go's scanner.
+//! Explains why a text is not valid JSON, with the messages of Go's scanner.
 //!
-//! It is here for messages only: it runs after parsing failed. It builds no values.
+//! It runs only after parsing has failed, and builds no values.
 
 /// Returns Go's message for the first syntax error, or `None` if Go would accept the text.
 pub(super) fn explain(bytes: &[u8]) -> Option<String> {

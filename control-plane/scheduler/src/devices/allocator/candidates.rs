@@ -24,7 +24,7 @@ use crate::node_info::NodeInfo;
 /// The identity of a shared counter: its pool, its counter set and its name.
 pub type CounterId<'a> = (&'a PoolId, &'a str, &'a str);
 
-/// A request, with its alternatives in the order of preference.
+/// A device request of a claim, with its alternatives in order of preference.
 pub struct Request<'a> {
     /// The index of the claim that the request belongs to.
     pub claim: usize,
@@ -43,7 +43,7 @@ impl Request<'_> {
 
 /// A concrete device request: either `exactly` or one entry of `firstAvailable`.
 pub struct Wanted<'a> {
-    /// The name of the request that this belongs to.
+    /// The name of the claim's top-level request that this concrete request belongs to.
     parent: &'a str,
     /// The full name: `REQUEST` or `REQUEST/SUBREQUEST`.
     pub name: String,

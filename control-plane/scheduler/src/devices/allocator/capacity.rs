@@ -1,4 +1,4 @@
-//! How much of a device's capacities a request consumes, by the device's policies.
+//! Computes how much of a device's capacities a request consumes, according to the device's policies.
 //!
 //! Upstream: `staging/src/k8s.io/dynamic-resource-allocation/structured/internal/incubating/consumable_capacity.go`.
 

@@ -43,7 +43,8 @@ pub fn run<'a>(
     Ok(search.request(0)?.then_some(search.picks))
 }
 
-/// Whether counting shows that there is no combination. The search would try every order to learn that.
+/// Returns whether there are too few candidate devices for any combination to satisfy the requests. The search would have to try every
+/// order to find that out.
 fn are_too_few(requests: &[Request<'_>], steps: &Steps) -> Result<bool, AllocationError> {
     let lacks = |alternative: &Alternative<'_>| alternative.candidates.len() < alternative.count;
     if requests

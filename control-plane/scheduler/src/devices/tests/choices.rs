@@ -10,7 +10,7 @@ fn only(request: Value) -> Value {
     json!({"requests": [exactly("r", request)]})
 }
 
-/// Devices `d0`, `d1`, … on these NUMA nodes.
+/// Builds the devices `d0`, `d1`, …, each on the corresponding NUMA node in `nodes`.
 fn on_numa(nodes: &[i64]) -> Value {
     let device =
         |(at, numa)| json!({"name": format!("d{at}"), "attributes": {"numa": {"int": numa}}});
@@ -87,7 +87,7 @@ async fn allocation_mode_all_needs_complete_pools_and_admin_access_consumes_noth
 }
 
 #[tokio::test]
-async fn the_first_alternative_that_any_node_has_wins_with_its_configuration() {
+async fn earliest_alternative_that_any_node_satisfies_is_allocated_with_its_configuration() {
     let mut world = World::new();
     let opaque = json!({"driver": "example.com", "parameters": {}});
     world.class("gpu", json!({"config": [{"opaque": opaque}]}));
@@ -110,7 +110,7 @@ async fn the_first_alternative_that_any_node_has_wins_with_its_configuration() {
 }
 
 #[tokio::test]
-async fn tainted_devices_go_only_to_claims_that_tolerate_them() {
+async fn tainted_devices_are_allocated_only_to_claims_that_tolerate_them() {
     let mut world = World::new();
     let devices = ["NoExecute", "NoSchedule", "None"]
         .map(|effect| json!({"name": effect, "taints": [{"key": "k", "effect": effect}]}));
@@ -123,7 +123,7 @@ async fn tainted_devices_go_only_to_claims_that_tolerate_them() {
 }
 
 #[tokio::test]
-async fn partitions_share_counters_also_across_nodes() {
+async fn device_partitions_share_counters_even_across_nodes() {
     let mut world = World::new();
     let pool = json!({"name": "p", "resourceSliceCount": 2});
     let counters = json!([{"name": "card", "counters": {"memory": {"value": "8Gi"}}}]);
@@ -196,7 +196,7 @@ async fn device_search_without_a_solution_terminates() {
 }
 
 #[tokio::test]
-async fn a_rule_taints_the_devices_that_it_selects_until_it_is_deleted() {
+async fn device_taint_rule_taints_the_selected_devices_until_the_rule_is_deleted() {
     let mut world = World::new();
     world.slice("s", json!({"devices": [{"name": "d0"}, {"name": "d1"}]}));
     let rule = json!({"metadata": {"name": "r"}, "spec": {"deviceSelector": {"device": "d0"}, "taint": {"key": "k", "effect": "NoSchedule"}}});

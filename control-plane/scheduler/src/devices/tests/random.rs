@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Exclusive devices on each node, and the capacity of the one that both share.
+/// The number of exclusive devices on each node, which is also the capacity of the one device that both nodes share.
 const DEVICES: usize = 2;
 const CAPACITY: i64 = 3;
 
@@ -19,7 +19,7 @@ enum Step {
     Cancel(usize),
     /// The pending rollbacks run.
     Settle,
-    /// The informer shows some changes.
+    /// The informer delivers this many pending changes.
     See(usize),
     /// The controller deallocates a claim.
     Deallocate(usize),
@@ -156,7 +156,7 @@ async fn history(steps: Vec<Step>) {
     }
 }
 
-/// A device's NUMA node, and what it consumes of a counter of 4.
+/// A model device: its NUMA node, and the amount that it consumes of a shared counter of 4.
 type Device = (i64, i64);
 /// A model request: the number of devices, and the lowest NUMA node that it accepts.
 type Request = (usize, i64);

@@ -1,4 +1,4 @@
-//! PostFilter: a pod that fits nowhere gives up the devices that keep it from the nodes which would take it.
+//! The PostFilter of DynamicResources. If a pod fits on no node, it deallocates the devices that keep the pod off otherwise feasible nodes.
 
 use std::sync::Arc;
 use std::time::Duration;

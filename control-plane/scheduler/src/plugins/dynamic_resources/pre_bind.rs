@@ -113,7 +113,7 @@ impl Binding {
     }
 }
 
-/// Whether `now` still has the devices that `before` had.
+/// Checks that the claim's current version `now` still has the devices that were allocated in `before`.
 fn is_unchanged(before: &ResourceClaim, now: &ResourceClaim) -> Result<(), PreBindError> {
     let changed = |how| Err(PreBindError::Changed(ObjectKey::of(before), how));
     if now.metadata.uid != before.metadata.uid || now.metadata.deletion_timestamp.is_some() {

@@ -78,7 +78,8 @@ impl Binding {
         outcome.map_err(|why| format!("binding volumes: {why}"))
     }
 
-    /// Writes the bindings and returns the resourceVersion of each written object. Older versions say nothing about the outcome.
+    /// Writes the volume bindings and returns the resourceVersion of each written object. Older versions of these objects do not reflect
+    /// the outcome.
     async fn write(&self, client: &Client) -> Result<Vec<u64>, String> {
         let mut versions = Vec::with_capacity(self.found.len());
         for (claim, volume) in &self.found {

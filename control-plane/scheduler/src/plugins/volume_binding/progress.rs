@@ -11,7 +11,7 @@ pub struct Progress<'a> {
     /// The volume that was given to the claim, or that the claim names.
     pub volume: Option<&'a PersistentVolume>,
     pub node: &'a Node,
-    /// The resourceVersion that the scheduler wrote. An older version says nothing about the outcome.
+    /// The resourceVersion that the scheduler wrote. An older version of the object does not reflect the binding's outcome.
     pub written: u64,
 }
 

@@ -43,7 +43,7 @@ fn changed<K: DeserializeOwned>(old: &Value, new: &Value) -> Change<K> {
 }
 
 #[test]
-fn a_change_wakes_the_pods_that_it_may_help() {
+fn storage_change_requeues_the_pods_that_it_may_make_schedulable() {
     let mut storage = Storage::default();
     let users = || Requeue::UsersOf(ObjectKey::new("ns", "c"));
     let open = claim("c", "static", json!({}));

@@ -50,7 +50,7 @@ fn legacy_disk_is_shared_on_a_node_only_if_all_pods_mount_it_read_only() {
 }
 
 #[test]
-fn a_node_takes_no_more_volumes_than_its_driver_says() {
+fn node_gets_no_more_volumes_than_the_limit_of_the_csi_driver() {
     let limited = |node: &str, count: i32| {
         json!({"kind": "CSINode", "metadata": {"name": node}, "spec": {"drivers": [
             {"name": "csi.example", "nodeID": node, "allocatable": {"count": count}}]}})

@@ -1,5 +1,5 @@
-//! Random claims, volumes and pods: no volume ever gets two claims, no pod a node that does not reach its volumes, and no
-//! assumed binding outlives its pod.
+//! Property tests with random claims, volumes and pods: no volume gets two claims, no pod is placed on a node that cannot reach its
+//! volumes, and no assumed binding outlives its pod.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// The API's objects, and what of them the scheduler has not seen yet: one stream for claims, one for volumes.
+/// The simulated API's objects, and the changes that the scheduler has not seen yet: one stream for claims, one for volumes.
 struct World {
     scheduler: Scheduler,
     claims: BTreeMap<String, PersistentVolumeClaim>,
@@ -19,7 +19,7 @@ struct World {
     chosen: Vec<(Arc<PodInfo>, String)>,
     /// Pods that wait until the scheduler sees their claims bound.
     written: Vec<(Arc<PodInfo>, String)>,
-    /// Pods on nodes.
+    /// The pods that are bound to a node.
     running: Vec<Arc<PodInfo>>,
     count: usize,
 }

@@ -57,7 +57,7 @@ fn measure(title: &str, class: &str, per_node: PerNode) {
 
 #[test]
 #[ignore = "prints timings"]
-fn decisions_about_claims_in_a_large_cluster() {
+fn benchmark_of_scheduling_pods_with_volume_claims_in_a_large_cluster() {
     measure("capacity on each node", "dynamic", capacity);
     measure("four disks on each node", "static", disks);
     measure("a volume on each node", "", volumes_by_node);

@@ -21,7 +21,7 @@ pub(super) fn is_whole(number: f64) -> bool {
         || whole != 0.0 && (number - whole).abs() / (number.abs() + whole.abs()) < TOLERANCE
 }
 
-/// Whether a value is one of an enumeration. Numbers are converted to the choice's type first.
+/// Returns whether a value equals `choice`, one entry of a schema's `enum`. Numbers are converted to the choice's type first.
 pub(super) fn is_choice(value: &Value, choice: &Value) -> bool {
     match (value, choice) {
         (Value::Null, _) => false,

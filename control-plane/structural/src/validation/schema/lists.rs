@@ -1,4 +1,4 @@
-//! How lists and maps of a schema merge: list types, their keys, map types.
+//! Validates the keywords that say how a schema's lists and maps merge: list types, their keys, and map types.
 
 use std::collections::HashSet;
 

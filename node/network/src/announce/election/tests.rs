@@ -1,4 +1,4 @@
-//! Elections on a simulated link.
+//! Tests of the election of address holders on a simulated link.
 
 use std::collections::BTreeSet;
 
@@ -105,7 +105,7 @@ proptest! {
 }
 
 #[test]
-fn only_a_holder_that_stays_worse_than_another_node_loses_its_address() {
+fn holder_loses_its_address_only_if_its_penalty_stays_higher_than_that_of_another_node() {
     use Condition::*;
     // Seconds with the conditions of the holder and of the other node, and who holds the address after each.
     let table: [&[(u32, [Condition; 2], u64)]; 6] = [
@@ -173,7 +173,7 @@ fn is_taken(
 }
 
 #[test]
-fn a_slow_owner_on_a_lossy_link_keeps_its_address() {
+fn election_never_takes_the_address_of_a_host_that_answers_probes_slowly_on_a_lossy_link() {
     let conflict = |node: &mut Election, address, now| _ = node.conflict(address, now);
     for millis in [0, 250, 1900] {
         let delay = Duration::from_millis(millis);

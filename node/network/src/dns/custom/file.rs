@@ -23,7 +23,7 @@ pub(super) enum RecordError {
     Parse(#[from] Box<ParseError>),
 }
 
-/// The records in a text.
+/// Parses the text of a zone file into DNS records.
 pub(super) fn records(text: &str, origin: &Name) -> Result<Vec<Record>, RecordError> {
     // The parser would read a file of the node.
     if text.to_ascii_uppercase().contains("$INCLUDE") {
@@ -99,7 +99,7 @@ impl ZoneFile {
         wanted.cloned().collect()
     }
 
-    /// The name itself, or the wildcard that stands for it (RFC 4592).
+    /// Returns the owner name whose records answer for `name`: the name itself, or the wildcard that matches it (RFC 4592).
     fn owner(&self, name: &Name) -> Option<Name> {
         if self.names.contains(name) {
             return Some(name.clone());

@@ -41,7 +41,7 @@ pub(super) enum SyntaxError {
     TooDeep,
 }
 
-/// A line's number and what is wrong there.
+/// A syntax error in a Corefile, with its line number.
 type Failure = (usize, SyntaxError);
 
 enum Token {

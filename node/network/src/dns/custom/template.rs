@@ -1,4 +1,4 @@
-//! The directive `template`: records made from the name that is asked for. Of Go's templates it knows only plain fields.
+//! The CoreDNS directive `template`, which builds records from the queried name. Of Go's template syntax it supports only plain fields.
 
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
@@ -94,7 +94,7 @@ pub(super) struct Template {
     zones: Vec<Name>,
     patterns: Vec<Regex>,
     code: ResponseCode,
-    /// Answers, authorities and additional records.
+    /// The record templates for the answer, authority and additional sections of the response.
     sections: [Vec<Vec<Part>>; 3],
     fallthrough: Vec<Name>,
 }

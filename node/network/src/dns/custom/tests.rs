@@ -66,7 +66,7 @@ fn check(keys: &[(&str, &str)], rows: &[&str]) {
 }
 
 #[test]
-fn the_cluster_is_served_under_further_domains() {
+fn kubernetes_directive_serves_cluster_names_under_additional_domains() {
     let keys = [
         ("east.server", "east.internal:53 {\n kubernetes\n}"),
         ("west.override", "kubernetes west.internal in-addr.arpa"),
@@ -205,7 +205,7 @@ fn invalid_directives_are_reported_and_the_rest_takes_effect() {
     .assert_eq(&lines);
 }
 
-/// Texts made of these words and of line breaks.
+/// Generates random texts from these words and line breaks.
 fn soup(words: &'static str) -> impl Strategy<Value = String> {
     let words: Vec<_> = words.split(' ').chain(["\n"; 6]).collect();
     prop::collection::vec(prop::sample::select(words), 0..24).prop_map(|words| words.join(" "))

@@ -1,4 +1,4 @@
-//! Pods that start and end, agents that stop, masters that are missing, and tables that someone removes.
+//! Tests of NetworkPolicy enforcement while pods start and end, agents stop, masters are unreachable, and other programs delete the tables.
 
 use network_policy::{Direction, Key};
 
@@ -69,7 +69,7 @@ fn pod_is_protected_once_admitted_and_inherits_nothing_from_a_former_pod() {
 }
 
 #[test]
-fn rules_outlive_the_agent_and_come_back_without_a_master() {
+fn policy_rules_outlive_the_agent_and_are_restored_without_a_master() {
     if !can_run() {
         return;
     }
@@ -106,7 +106,7 @@ fn rules_outlive_the_agent_and_come_back_without_a_master() {
 }
 
 #[test]
-fn the_cluster_dns_counts_as_the_pods_of_kube_dns() {
+fn built_in_cluster_dns_is_matched_by_policies_that_select_kube_dns_pods() {
     if !can_run() {
         return;
     }

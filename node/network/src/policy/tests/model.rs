@@ -1,5 +1,5 @@
-//! Random policies, pods and namespaces on two nodes, and every connection among them against a plain reading of the API's
-//! documentation. The model works on the API's JSON, and shares no code with the rules.
+//! Tests every connection among random policies, pods and namespaces on two nodes against a simple model of the API's documentation. The
+//! model works on the API's JSON, and shares no code with the rules.
 
 use ipnet::IpNet;
 use network_policy::Key;

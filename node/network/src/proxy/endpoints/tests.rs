@@ -59,7 +59,7 @@ fn check(
 }
 
 #[test]
-fn ready_endpoints_come_before_terminating_ones() {
+fn ready_endpoints_are_preferred_over_terminating_ones() {
     let web = || json!({"clusterIP": "10.43.0.5", "ports": [{"port": 80}]});
     check(
         web(),
@@ -92,7 +92,8 @@ fn ready_endpoints_come_before_terminating_ones() {
     );
 }
 
-/// Masters that share an address need this: `default/kubernetes` then has a slice for each port.
+/// Checks that a Service's EndpointSlices may have different ports. Masters that share an address need this, because `default/kubernetes`
+/// then has a slice for each port.
 #[test]
 fn endpoint_slices_of_one_service_may_have_different_ports() {
     let mut state = state(

@@ -1,4 +1,4 @@
-//! Golden texts of chains.
+//! Golden tests of the iptables chains that the service proxy renders.
 
 use expect_test::{Expect, expect};
 use serde_json::json;

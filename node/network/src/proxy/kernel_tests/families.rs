@@ -299,7 +299,7 @@ fn load_balancer_addresses_work_in_both_ip_families() {
 }
 
 #[test]
-fn a_shared_address_passes_to_the_next_service() {
+fn shared_external_ip_goes_to_the_next_service_when_its_owner_is_deleted() {
     each_mode(|node| {
         let spec = json!({"externalIPs": BOTH.map(|family| family.pool), "ports": [{"port": 80}]});
         node.serve(spec.clone(), Value::Null, &[1]);
@@ -337,7 +337,8 @@ fn disabled_service_proxy_serves_only_host_ports() {
     });
 }
 
-/// Changes of single Services leave what a table written at once has, and none of them replaces the table.
+/// Checks that incremental changes of single Services give the same nftables table as writing it at once, and that none of them replaces
+/// the table.
 #[test]
 fn incremental_service_changes_equal_a_table_written_at_once() {
     if let Some(reason) = missing(&["nft", "ip"]) {

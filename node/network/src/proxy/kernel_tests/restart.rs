@@ -14,7 +14,7 @@ fn pods_of_clients(testbed: &Testbed) -> Vec<usize> {
     CLIENTS.map(pod_of).collect()
 }
 
-/// Starts a new proxy, with a Service without affinity beside the sticky one.
+/// Starts a new proxy with two Services: the one with session affinity, and one without.
 fn restart(testbed: &Testbed, pods: &[usize]) {
     let sticky = json!({"sessionAffinity": "ClientIP", "ports": [{"port": 80}]});
     let mut state = services(&sticky, pods);

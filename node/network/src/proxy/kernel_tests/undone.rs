@@ -218,17 +218,17 @@ fn comes_back(mode: ProxyMode, commands: &[&str]) {
 }
 
 #[test]
-fn devices_routes_sysctls_and_files_come_back() {
+fn devices_routes_sysctls_and_files_are_restored_after_external_changes() {
     comes_back(ProxyMode::Nftables, &DEVICES);
 }
 
 #[test]
-fn nftables_rules_come_back() {
+fn nftables_rules_are_restored_after_external_changes() {
     comes_back(ProxyMode::Nftables, &NFTABLES);
 }
 
 #[test]
-fn iptables_rules_come_back() {
+fn iptables_rules_are_restored_after_external_changes() {
     comes_back(ProxyMode::Iptables, &IPTABLES);
 }
 
@@ -273,7 +273,8 @@ fn without_a_master_rules_stay_and_checkpoints_restore_what_is_lost() {
     is_healthy(&agent);
 }
 
-/// A replaced table would get another handle, and clients would lose their session affinity.
+/// Checks that the proxy does not replace its table after its own changes or changes to other tables. A replaced table would get another
+/// handle, and clients would lose their session affinity.
 #[test]
 fn own_changes_and_unrelated_tables_trigger_no_restoration() {
     let Some((testbed, agent)) = testbed(ProxyMode::Nftables) else {

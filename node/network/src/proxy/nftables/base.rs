@@ -6,7 +6,7 @@ use crate::family::IpFamily;
 use crate::kernel::ruleset::Ruleset;
 use crate::proxy::ProxyConfig;
 
-/// The table of an empty cluster.
+/// Returns the proxy's nftables rules for a cluster without Services.
 pub(super) fn base_rules(config: &ProxyConfig) -> Ruleset {
     let mut set = sets(config.family());
     translation(&mut set, config);

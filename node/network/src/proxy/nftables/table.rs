@@ -30,7 +30,7 @@ pub(in crate::proxy) struct Table {
 }
 
 impl Table {
-    /// The table of a plan, and all that is in it.
+    /// Builds the table for a plan, and returns it with its complete ruleset.
     pub(in crate::proxy) fn new(plan: &Plan, config: &ProxyConfig) -> (Table, Ruleset) {
         let services = plan.services.iter();
         let services = services.map(|(key, ports)| (owner(key), service_rules(ports, config)));

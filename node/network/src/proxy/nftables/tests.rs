@@ -1,4 +1,4 @@
-//! Golden texts of rulesets.
+//! Golden tests of the nftables rulesets that the service proxy renders.
 
 use expect_test::{Expect, expect};
 use serde_json::json;
@@ -202,7 +202,7 @@ fn long_service_names_get_distinct_chain_names() {
 }
 
 #[test]
-fn the_cluster_dns_is_an_ordinary_service_with_a_selector_or_when_turned_off() {
+fn cluster_dns_is_proxied_like_any_service_if_it_has_a_selector_or_built_in_dns_is_off() {
     let has_rules = |selector: serde_json::Value, cluster_dns: bool| {
         let spec =
             json!({"clusterIP": "10.43.0.10", "selector": selector, "ports": [{"port": 53}]});

@@ -1,4 +1,4 @@
-//! Nodes in namespaces, each with a pod and the task that keeps its routes; a map stands for the API.
+//! A test cluster of nodes in network namespaces, each with a pod and the task that maintains its routes. A map stands in for the API.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};

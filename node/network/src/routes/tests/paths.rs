@@ -106,7 +106,7 @@ fn ipv6_only_cluster_is_tunnelled_over_ipv6() {
 }
 
 #[test]
-fn a_black_hole_for_large_packets_lowers_the_routes_mtu() {
+fn route_mtu_is_lowered_when_the_path_silently_drops_large_packets() {
     let Some(cluster) = Cluster::new(Backend::Auto, BOTH) else {
         return;
     };
@@ -151,7 +151,7 @@ fn tunnel_uses_external_addresses_behind_nat() {
 }
 
 #[test]
-fn probes_find_the_external_address_where_the_internal_one_leads_nowhere() {
+fn probes_select_the_external_address_when_the_internal_address_is_unreachable() {
     let Some(cluster) = Cluster::new(Backend::Vxlan, V4) else {
         return;
     };
@@ -173,7 +173,7 @@ fn probes_find_the_external_address_where_the_internal_one_leads_nowhere() {
 }
 
 #[test]
-fn a_node_that_answers_no_probes_keeps_its_plain_route() {
+fn node_that_answers_no_probes_keeps_a_direct_route_without_a_tunnel() {
     let Some(cluster) = Cluster::new(Backend::Vxlan, V4) else {
         return;
     };
@@ -236,7 +236,7 @@ fn broken_path_is_reported_until_it_works_again() {
 }
 
 #[test]
-fn pods_cannot_send_into_the_tunnel() {
+fn pods_cannot_inject_packets_into_the_vxlan_tunnel() {
     let Some(cluster) = Cluster::new(Backend::Vxlan, V4) else {
         return;
     };

@@ -47,7 +47,7 @@ fn ready(cache: &ServiceCache) -> String {
 }
 
 #[test]
-fn endpoints_follow_the_pods_of_this_node_until_the_masters_take_over() {
+fn offline_node_computes_endpoints_from_its_own_pods_until_the_masters_return() {
     let (cache, directory) = (cache(), tempfile::tempdir().unwrap());
     let table = [
         ("n db 10.0.0.2 True", false, "10.0.0.2 10.0.1.2"),

@@ -50,7 +50,7 @@ fn headless_and_external_name_services_have_no_cluster_ip() {
 }
 
 #[test]
-fn a_terminating_endpoint_serves_unless_it_says_otherwise() {
+fn terminating_endpoint_counts_as_serving_unless_its_serving_condition_is_false() {
     let given =
         json!({"addresses": ["10.42.0.1"], "conditions": {"ready": false, "terminating": true}});
     let found = endpoint(&serde_json::from_value(given).expect("an endpoint")).expect("complete");

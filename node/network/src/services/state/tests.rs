@@ -47,7 +47,8 @@ fn service_state_indexes_follow_changes() {
 }
 
 proptest::proptest! {
-    /// The changes are checked both as the DNS process receives them and as a checkpoint stores them.
+    /// Checks that the computed changes turn any Service state into any other, both as the DNS process receives them and as a checkpoint
+    /// stores them.
     #[test]
     fn computed_changes_turn_any_service_state_into_any_other(
         states in proptest::collection::vec(proptest::collection::vec((0..4_u8, 0..3_u8), 0..6), 1..5),

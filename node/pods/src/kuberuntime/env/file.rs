@@ -32,7 +32,8 @@ pub enum EnvFileError {
     Missing { key: String, path: String },
 }
 
-/// The variable's value; none if it is optional and file or key are missing. An empty value counts as missing, as for the kubelet.
+/// Reads a variable's value from an environment file. Returns `None` if the variable is optional and the file or the key is missing. An
+/// empty value counts as missing, as for the kubelet.
 pub(super) fn value(
     selector: &FileKeySelector,
     volumes: &BTreeMap<String, PathBuf>,

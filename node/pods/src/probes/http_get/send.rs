@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn sloppy_headers_are_accepted() {
+    async fn http_probe_accepts_folded_malformed_and_very_many_response_headers() {
         let many = "Set-Cookie: a=b\r\n".repeat(120);
         for headers in ["A: b;\r\n  c\r\n", "A : b\r\n", "A B: c\r\n", &many] {
             let (client, mut server) = tokio::io::duplex(1 << 16);

@@ -1,10 +1,10 @@
-//! The timeouts of the CRI client, and the codes that its failures get.
+//! Tests of the CRI client's timeouts, and of the gRPC codes that its failures get.
 
 use tokio::time::{Instant, sleep_until};
 
 use super::*;
 
-/// The call's code, and how many seconds it took.
+/// Awaits a CRI call, and returns its gRPC code and the seconds that it took.
 async fn ends<T>(call: impl Future<Output = Result<T, Status>>) -> (Code, u64) {
     let begun = Instant::now();
     let code = call.await.err().map_or(Code::Ok, |status| status.code());
@@ -35,7 +35,7 @@ async fn stalled_runtime_does_not_fail_a_probe() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_command_that_keeps_its_output_open_times_out() {
+async fn exec_probe_times_out_if_its_command_keeps_its_output_open() {
     let cri = serve(|method, _| async move {
         match method.as_str() {
             "Version" => Outcome::message(version()),
@@ -46,7 +46,7 @@ async fn a_command_that_keeps_its_output_open_times_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reset_call_is_unavailable_and_stopping_what_is_gone_succeeds() {
+async fn reset_cri_call_gives_unavailable_and_stopping_a_missing_container_or_sandbox_succeeds() {
     let cri = serve(|_, _| ready(Outcome::Reset));
     assert_eq!(ends(cri.stop_sandbox("s")).await, (Code::Unavailable, 0));
     let cri = serve(|_, _| ready(Outcome::Error(Status::not_found(""))));

@@ -288,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn health_is_watched_in_v1_if_the_driver_offers_it() {
+    fn device_health_is_watched_with_the_v1_service_if_the_driver_offers_it() {
         let services = ["v1.DRAPlugin", "v1.DRAResourceHealth"].map(String::from);
         assert!(health_method(&services).starts_with("/v1."));
         assert!(health_method(&services[..1]).starts_with("/v1alpha1."));

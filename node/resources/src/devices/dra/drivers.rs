@@ -42,7 +42,7 @@ impl Drivers {
         }
     }
 
-    /// The newest instance that can be reached, or else the newest.
+    /// Returns the newest reachable instance of the DRA driver `name`, or its newest instance if none is reachable.
     pub(super) fn get(&self, name: &str) -> Result<Arc<Driver>, ClaimError> {
         let instances = self.instances.lock();
         let named = instances.iter().filter(|driver| driver.name == name);

@@ -17,7 +17,7 @@ use super::Dra;
 const WIPING_DELAY: Duration = Duration::from_secs(30);
 
 impl Dra {
-    /// Deletes this node's ResourceSlices of drivers that stay away. Never returns.
+    /// Deletes this node's ResourceSlices of DRA drivers that have been gone for too long. Never returns.
     pub(in crate::devices) async fn wipe_slices(&self, node: &str) {
         let slices: Api<ResourceSlice> = Api::all(self.client.clone());
         let of_node = format!("spec.nodeName={node}");

@@ -1,4 +1,4 @@
-//! Claims with a driver of version v1beta1 behind a real socket, through restarts, reboots and failures.
+//! Tests of claims with a DRA driver of version v1beta1 behind a real socket, across restarts, reboots and failures.
 
 use std::convert::Infallible;
 
@@ -189,7 +189,7 @@ async fn a_device_is_not_prepared_for_a_second_claim_until_the_first_is_unprepar
 }
 
 #[tokio::test]
-async fn a_pod_that_may_not_use_its_claim_holds_nothing() {
+async fn pod_that_may_not_use_its_claim_holds_no_devices() {
     let directory = tempfile::tempdir().unwrap();
     let dra = agent(directory.path(), "boot");
     let template = json!({"name": "gpu", "resourceClaimTemplateName": "t"});
@@ -218,7 +218,7 @@ async fn a_pod_that_may_not_use_its_claim_holds_nothing() {
 }
 
 #[tokio::test]
-async fn the_claims_of_a_pod_take_one_call_and_only_those_that_failed_are_repeated() {
+async fn claims_of_a_pod_are_prepared_in_one_call_and_only_failed_ones_are_retried() {
     let directory = tempfile::tempdir().unwrap();
     let dra = agent(directory.path(), "boot");
     let driver = plug(&dra, directory.path()).await;

@@ -14,7 +14,7 @@ use crate::devices::RunOptions;
 
 pub(super) type Ids = BTreeSet<String>;
 
-/// A container's limit of one resource.
+/// A container's request for the devices of one resource, as its limit specifies.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Request<'a> {
     pub(super) pod: &'a Pod,
@@ -270,7 +270,7 @@ mod tests {
             }
         }
 
-        /// If a pod needed more devices, a pod that the scheduler has placed would not fit.
+        /// Checks that a pod needs no more devices than its effective request. Otherwise a pod that the scheduler has placed might not fit.
         #[test]
         fn pod_needs_no_more_devices_than_its_effective_request(counts in prop::array::uniform5(0..4usize)) {
             let [init, sidecar, late_init, app, other] = counts;

@@ -1,4 +1,4 @@
-//! The device manager with a plugin behind a real socket, through restarts, reboots and failures.
+//! Tests of the device manager with a plugin behind a real socket, across restarts, reboots and failures.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -98,7 +98,7 @@ fn write_host(own: &str, external: Option<&Path>, output: &Path) -> io::Result<(
     merged.map(drop).ok_or_else(invalid)
 }
 
-/// The external file with those settings and mirrors of `own` that it lacks.
+/// Merges two `hosts.toml` texts: returns `external` extended by the settings and mirrors of `own` that it lacks.
 fn join(external: &str, own: &str) -> Option<String> {
     let is_valid = |text: &String| text.parse::<Table>().is_ok();
     let (settings, mirrors) = own.split_once(HOST_TABLE)?;

@@ -41,7 +41,7 @@ pub(in crate::containerd) struct Rewriter {
 }
 
 impl Rewriter {
-    /// The URL that stands for `endpoint` with these rules.
+    /// Returns the loopback URL that containerd uses in place of `endpoint`, at which these rewrite rules are applied.
     pub(super) fn url_for(
         &self,
         endpoint: &str,

@@ -1,4 +1,4 @@
-//! `registries.yaml` as k3s' documentation writes it, and with mistakes.
+//! Tests of `registries.yaml`, both as k3s' documentation writes it and with mistakes.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -110,7 +110,7 @@ fn registries_errors_are_reported_without_passwords() {
 }
 
 #[test]
-fn unknown_keys_leave_the_rest_in_effect() {
+fn unknown_keys_in_registries_yaml_do_not_disable_the_other_settings() {
     let known = "mirrors: {docker.io: {endpoint: [m.example]}}\nconfigs: {m.example: {auth: {password: 007}}}\n";
     let expected = parse(known);
     for (text, warnings) in [

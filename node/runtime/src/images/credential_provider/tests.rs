@@ -1,4 +1,4 @@
-//! A shell script as a credential provider.
+//! Tests of image credential providers, with a shell script as the provider.
 
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
@@ -21,7 +21,7 @@ impl ServiceAccounts for Accounts {
     }
 }
 
-/// Asks a provider for a pod that is given as `NAME/SERVICE_ACCOUNT`.
+/// Requests the credentials for `image` from a provider, on behalf of a pod that is given as `NAME/SERVICE_ACCOUNT`.
 async fn provide(provider: &Provider, image: &str, pod: &str) -> Result<Entries, ProviderError> {
     let (name, account) = pod.split_once('/').expect("a slash");
     let pod = json!({"metadata": {"name": name}, "spec": {"containers": [], "serviceAccountName": account}});
@@ -212,7 +212,7 @@ async fn providers_get_tokens_and_their_responses_are_cached_by_account_or_token
 }
 
 #[tokio::test]
-async fn a_token_is_a_password_only_if_other_pods_do_not_get_it() {
+async fn provider_may_return_the_token_as_a_password_only_with_cache_type_token() {
     for (cache_type, is_accepted) in [("Token", true), ("ServiceAccount", false)] {
         let folder = tempfile::tempdir().expect("a directory");
         let response = response("Global", None).replace("secret", "p@aud");

@@ -38,7 +38,7 @@ pub(super) struct TokenAttributes {
     optional_service_account_annotation_keys: Option<Vec<String>>,
 }
 
-/// On whose behalf a provider runs.
+/// The identity on whose behalf a credential provider runs.
 pub(super) enum Subject {
     Node,
     Account(Account),

@@ -39,7 +39,7 @@ impl PullLimits {
         }
     }
 
-    /// Waits until a pull may begin. It counts as running until the result is dropped.
+    /// Waits until the limits allow a pull to begin. The pull counts as running until the returned permit is dropped.
     pub(super) async fn admit(&self) -> SemaphorePermit<'_> {
         let slot = self.slots.acquire().await.expect("it is never closed");
         let begin_at = {
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn pulls_wait_for_a_slot_and_for_the_rate() {
+    async fn pulls_wait_for_the_concurrency_limit_and_the_rate_limit() {
         // The settings, and the seconds at which four pulls of ten seconds begin.
         for (parallel, serialize, qps, expected) in [
             (0, false, 0, [0, 0, 0, 0]),

@@ -37,7 +37,7 @@ enum Access {
     Holders(Vec<PullSecret>),
 }
 
-/// The pull record of one image: who may use it under each name that pods have for it.
+/// The pull record of one image: for each name by which pods reference the image, which pods may use it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
     id: String,

@@ -17,7 +17,7 @@ use node_runtime::containerd::PAUSE_IMAGE;
 
 use super::text::{Labels, count, seconds};
 
-/// A cgroup with all that is known of it.
+/// A cgroup with its labels and statistics.
 struct CgroupInfo<'a> {
     pod: Option<&'a Pod>,
     container: &'a str,
@@ -34,7 +34,8 @@ struct CgroupInfo<'a> {
     processes: usize,
     /// The pressure stall information for CPU, memory and I/O.
     pressure: [Option<Pressure>; 3],
-    /// The node's own disk; the runtime keeps the containers' share to itself.
+    /// The device name and usage of the node's disk. It is set only for the root cgroup, since the runtime does not expose the containers'
+    /// share.
     filesystem: Option<(String, Filesystem)>,
 }
 

@@ -14,7 +14,7 @@ use node_volumes::{Amount, Usage};
 use super::text::count;
 use crate::server::Context;
 
-/// Reads one metric of a volume; none if the driver does not say.
+/// A function that reads one metric from a volume's usage. It returns `None` if the driver does not report that metric.
 type Sampler = fn(&Usage) -> Option<f64>;
 
 const VOLUME_METRICS: [(&str, &str, Sampler); 7] = [

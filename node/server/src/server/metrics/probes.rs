@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_results_that_occurred_are_counted() {
+    fn probe_metrics_have_series_only_for_results_that_occurred() {
         let counts = ProbeCounts {
             namespace: "n".into(),
             pod: "p".into(),

@@ -14,7 +14,7 @@ use super::text::{count, seconds};
 /// Reads one metric of a container; none if it is unknown.
 type Sampler = fn(&ContainerUsage) -> Option<f64>;
 
-/// What one container uses.
+/// The resource usage of one container.
 struct ContainerUsage<'a> {
     pod: &'a Pod,
     container: &'a Container,

@@ -1,4 +1,4 @@
-//! Labels and numbers as Prometheus has them.
+//! Helpers for labels and numbers in Prometheus' text format.
 
 /// One series' labels, in the order in which they are shown.
 pub(super) type Labels<'a> = Vec<(&'a str, &'a str)>;

@@ -32,7 +32,7 @@ fn raw(handle: &str, mib: u64) -> VolumeRequest {
     }
 }
 
-/// A file system of 64 MiB.
+/// Creates a file system of 64 MiB for a test, and returns its path.
 fn small_disk(fixture: &Fixture) -> PathBuf {
     let disk = fixture.location("disk");
     let path = disk.to_str().unwrap();
@@ -87,7 +87,7 @@ async fn recreated_empty_claim_does_not_displace_the_kept_data() {
 }
 
 #[tokio::test]
-async fn a_kept_volume_gives_back_the_blocks_of_deleted_files() {
+async fn kept_volume_releases_the_disk_blocks_of_deleted_files() {
     let Some(fixture) = Fixture::new() else {
         return;
     };

@@ -1,4 +1,4 @@
-//! A volume on a disk whose administrator has switched project quotas on. Many kernels have none; then nothing is tried.
+//! Tests of a local volume on a disk with project quotas enabled. They are skipped on the many kernels that lack project quotas.
 
 use super::*;
 
@@ -39,7 +39,7 @@ impl Drop for DiskWithQuotas {
     }
 }
 
-/// Writes as a user: an administrator's process may exceed a quota.
+/// Writes `mib` MiB as an unprivileged user, since an administrator's process may exceed a quota.
 fn write_as_user(path: &Path, mib: u64) -> bool {
     use std::os::unix::process::CommandExt;
     let directory = path.parent().expect("a directory");
@@ -52,7 +52,7 @@ fn write_as_user(path: &Path, mib: u64) -> bool {
 }
 
 #[tokio::test]
-async fn a_quota_holds_a_directory_to_its_size() {
+async fn project_quota_limits_a_directory_volume_to_its_size() {
     if let Some(why) = missing() {
         return testbed_core::skip::because(why);
     }

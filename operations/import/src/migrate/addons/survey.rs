@@ -274,7 +274,7 @@ impl Retirement {
     }
 }
 
-/// The lines that somebody has added to the Corefile.
+/// Returns the lines of a Corefile that are not part of the default one of kubeadm or k3s.
 fn unusual_lines(corefile: &str) -> impl Iterator<Item = String> {
     corefile.lines().filter_map(|line| {
         let words = Vec::from_iter(

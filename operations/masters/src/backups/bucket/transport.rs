@@ -39,8 +39,8 @@ struct Transport {
 }
 
 impl Transport {
-    /// A bucket with Object Lock requires a checksum. Unlike the newer ones, every storage accepts `Content-MD5`. Amazon rejects
-    /// that header unless the signature covers it, so the request is signed again.
+    /// Adds the `Content-MD5` header to a request, since a bucket with Object Lock requires a checksum. Unlike the newer checksum headers,
+    /// it is accepted by every storage. Amazon rejects it unless the signature covers it, so the request is signed again.
     async fn add_checksum(&self, request: &mut HttpRequest) -> Result<(), HttpError> {
         let checksum = content_md5(request.body().clone()).await?;
         let headers = request.headers_mut();

@@ -217,7 +217,7 @@ fn names_in(folder: &Path) -> anyhow::Result<Vec<String>> {
     }
 }
 
-/// Makes the file's folder, and checks that its disk has space.
+/// Creates the file's parent folder, and checks that its disk has space for `bytes`.
 fn prepare(file: &Path, bytes: u64) -> anyhow::Result<()> {
     let (folder, needed) = (file.with_file_name(""), bytes + SPARE_BYTES);
     atomic_file::private_folder(&folder)?;

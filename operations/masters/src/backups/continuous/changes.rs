@@ -21,14 +21,14 @@ pub const IDLE_KEY: Bytes = Bytes::from_static(b"/xebec/backup");
 const LEASES: &str = "/registry/leases/";
 /// The size of keys and values, in bytes, at which a segment is uploaded at once.
 const FULL_BYTES: usize = 4 << 20;
-/// The time to live of a lease that has ended before its segment was made.
+/// The time to live that a segment records for a lease which had already expired or been revoked when the segment was written.
 const ENDED_LEASE_SECONDS: i64 = 60;
 /// How long a master that stops waits for its last uploads.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a stopping master waits for a leader to report the leases' times to live. The other masters may be stopping too.
 const FLUSH_LEASES_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The end of a timeline.
+/// The position up to which a timeline of the continuous backup has been written.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Position {
     /// The revision of the last change in the archive.
@@ -140,7 +140,7 @@ impl Backup {
         Ok(())
     }
 
-    /// Retries until the segment is written, and returns the new end of the timeline.
+    /// Uploads a segment, retrying until it is written, and returns the new end of the timeline.
     async fn upload(
         &self,
         timeline: Timeline,

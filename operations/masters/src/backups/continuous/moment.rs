@@ -28,7 +28,7 @@ impl Target {
     }
 }
 
-/// A snapshot, and the last change of each key from then until a moment.
+/// The data for a point-in-time restore: a snapshot, and the last change of each key between the snapshot and the target time.
 pub struct Moment {
     snapshot: PathBuf,
     changes: BTreeMap<Bytes, Change>,
@@ -45,7 +45,7 @@ impl fmt::Display for Moment {
     }
 }
 
-/// Why no more changes were read.
+/// The reason why reading changes from the archive stopped.
 enum Stop {
     LaterChange,
     EndOfTimeline,
@@ -157,7 +157,7 @@ impl Moment {
         Ok(gap.map_or(Stop::EndOfTimeline, Stop::Gap))
     }
 
-    /// Makes the data directory of one member of a new cluster.
+    /// Restores this moment into the data directory of one member of a new cluster.
     pub fn restore(&self, options: &RestoreOptions) -> Result<(), RestoreError> {
         let mut changes: Vec<_> = self.changes.values().collect();
         changes.sort_by_key(|change| change.revision);
@@ -194,9 +194,9 @@ pub struct Window {
     pub timeline: u32,
     pub from: Timestamp,
     pub to: Timestamp,
-    /// The revision at `to`.
+    /// The store's revision at the window's end, `to`.
     pub revision: i64,
-    /// Whether later segments exist, and the one that follows is missing.
+    /// Whether the window ends at a gap: the next segment is missing, although later segments exist.
     pub ends_at_gap: bool,
 }
 

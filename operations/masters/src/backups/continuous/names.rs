@@ -9,7 +9,7 @@ use jiff::tz::TimeZone;
 pub const SNAPSHOTS: &str = "snapshots";
 const TIME: &str = "%Y-%m-%dT%H%M%S%.3fZ";
 
-/// An unbroken history of one datastore. A later one has a higher number.
+/// An unbroken history of one datastore in the continuous backup. A later timeline has a higher number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Timeline {
     pub number: u32,
@@ -28,9 +28,9 @@ pub struct SnapshotName {
     pub timeline: Timeline,
     pub revision: i64,
     pub time: Timestamp,
-    /// A checksum of the members, which no segment records.
+    /// A checksum of the store's members, since segments do not record membership changes.
     pub members: u32,
-    /// The UID of the namespace `kube-system`.
+    /// The UID of the namespace `kube-system`, which identifies the cluster that the snapshot belongs to.
     pub owner: String,
 }
 
@@ -58,7 +58,7 @@ impl SnapshotName {
     }
 }
 
-/// A segment holds the changes of the revisions above `after`, up to and including `upto`.
+/// The name of a segment in the archive. The segment holds the changes of the revisions above `after`, up to and including `upto`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentName {
     pub timeline: Timeline,
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn names_keep_their_stored_form_and_other_files_are_ignored() {
+    fn archive_file_names_round_trip_and_other_files_are_ignored() {
         let name = "000002_abc_0000000000000000010_1970-01-01T000010.000Z_f1_uid-1.snapshot";
         assert_eq!(snapshot(10).path(), format!("snapshots/{name}"));
         assert_eq!(SnapshotName::parse(name), Some(snapshot(10)));
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_reaches_as_far_as_segments_follow_it_without_a_gap() {
+    fn snapshot_is_restorable_up_to_the_first_gap_in_its_segments() {
         let cases: [(&[(i64, i64)], i64); 6] = [
             (&[], 10),
             (&[(0, 5), (5, 10)], 10),

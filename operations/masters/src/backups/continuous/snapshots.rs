@@ -16,7 +16,7 @@ use super::{Backup, Error, HOUSEKEEPING, INTERVAL};
 
 /// The maximum time between two snapshots. It bounds the segments that a restore reads, and what one damaged segment costs.
 const LONGEST_PERIOD: Duration = Duration::from_secs(6 * 3600);
-/// Masters' clocks may differ by this much.
+/// The tolerated difference between masters' clocks.
 const CLOCK_SKEW: Duration = Duration::from_secs(5);
 const PARALLEL_DELETIONS: usize = 4;
 

@@ -1,4 +1,5 @@
-//! A restore equals the state at its moment, or says which moment can be restored. `BACKUP_SEEDS=N` runs more seeds.
+//! Tests of the continuous backup: a restore equals the state at its target time, or reports which time can be restored. `BACKUP_SEEDS=N`
+//! runs more seeds.
 
 mod cluster;
 
@@ -159,7 +160,7 @@ async fn damage_is_reported_with_the_last_moment_that_can_be_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn compaction_leaves_a_gap_only_if_more_than_leases_changed() {
+async fn compaction_causes_a_backup_gap_only_if_keys_other_than_leases_changed() {
     let mut cluster = Cluster::start(1).await;
     let (store, first) = (cluster.store().clone(), cluster.upload("a").await);
     let floor = store.revision() + 3;
@@ -202,7 +203,7 @@ async fn compaction_leaves_a_gap_only_if_more_than_leases_changed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn retention_outlives_a_jump_of_the_clock_and_then_deletes_old_moments() {
+async fn retention_survives_a_clock_jump_and_later_deletes_old_backups() {
     let cluster = Cluster::start(1).await;
     let before = cluster.upload("before").await;
     cluster.set_clock_forward(9000 * HOUR);

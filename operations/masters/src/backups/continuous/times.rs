@@ -1,5 +1,5 @@
-//! When this master applied the revisions of the store's history. A time is never earlier than its change, so a restore to a moment
-//! has nothing that happened after it.
+//! The times at which this master applied the revisions of the store's history. A recorded time is never earlier than its change, so a
+//! point-in-time restore contains nothing that happened after its target.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -33,7 +33,7 @@ impl Times {
         Timestamp::from_millisecond((self.clock)().as_millisecond() + 1).unwrap_or(Timestamp::MAX)
     }
 
-    /// The time of a revision that is applied.
+    /// Returns the time at which this master applied `revision`, which must already be applied.
     pub fn of(&self, revision: i64) -> Timestamp {
         let mut samples = self.samples.lock();
         let at = samples.partition_point(|(sampled, _)| *sampled < revision);

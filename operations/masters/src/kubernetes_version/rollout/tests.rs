@@ -1,4 +1,4 @@
-//! Tests of the order of restarts, of lowerings, and of what Xebec 0.4 can read meanwhile.
+//! Tests of the order of restarts, of downgrades of the Kubernetes version, and of what Xebec 0.4 can read meanwhile.
 
 use cluster_settings::{ClusterSettings, Values};
 
@@ -8,7 +8,7 @@ const OLD: KubernetesVersion = KubernetesVersion::V1_36;
 const NEW: KubernetesVersion = KubernetesVersion::V1_37;
 const NOW: Timestamp = Timestamp::UNIX_EPOCH;
 
-/// Each letter is a master.
+/// Returns a list of master names, one for each letter.
 fn names(letters: &str) -> Vec<String> {
     letters.chars().map(String::from).collect()
 }
@@ -63,7 +63,7 @@ fn masters_restart_one_at_a_time_and_the_leader_last() {
 }
 
 #[test]
-fn a_lowering_ends_only_with_a_search_after_the_last_restart() {
+fn downgrade_ends_only_after_a_check_for_blocking_objects_that_follows_the_last_restart() {
     assert_eq!(lowered("ab").due_check(&view("abc", "abc")), None);
     let (mut record, one_down) = (lowered("ab"), view("abc", "ab"));
     let checked = record.due_check(&one_down).unwrap();
@@ -79,7 +79,7 @@ fn a_lowering_ends_only_with_a_search_after_the_last_restart() {
 }
 
 #[test]
-fn an_object_that_was_written_during_a_lowering_undoes_it() {
+fn blocking_object_written_during_a_kubernetes_downgrade_undoes_the_downgrade() {
     let mut record = lowered("abc");
     record.conclude_check(&names("abc"), &names("x"), &view("abc", "abc"), NOW);
     assert_eq!(record.settings.kubernetes_version, NEW);
@@ -109,7 +109,7 @@ fn older_masters_can_read_the_record_only_while_they_would_serve_it_correctly() 
 }
 
 #[test]
-fn a_restore_brings_the_version_of_its_snapshot() {
+fn restore_sets_the_kubernetes_version_to_that_of_the_snapshot() {
     let stored = |record: &Record| bytes::Bytes::from(serde_json::to_vec(record).unwrap());
     let raised = changed(implied(), NEW, "abc");
     for (current, snapshot, expected) in [(&raised, None, OLD), (&implied(), Some(&raised), NEW)] {
@@ -121,7 +121,7 @@ fn a_restore_brings_the_version_of_its_snapshot() {
 }
 
 #[test]
-fn admission_manifests_of_a_member_prevent_a_lowering() {
+fn admission_manifests_on_a_master_block_a_kubernetes_downgrade() {
     let [old, new] = [KubernetesVersion::V1_36, KubernetesVersion::V1_37].map(Features::of);
     let (members, mut rollout) = (["a".to_owned(), "b".to_owned()], Rollout::default());
     for master in ["a", "b", "removed"] {

@@ -1,6 +1,6 @@
-//! The stored form of the settings record. Xebec 0.4 ignores settings that it does not know, and would serve a cluster of any version
-//! as the one that it has. While that would be wrong, the field that 0.4 reads holds a sentence, which ends its start and is quoted in
-//! its error.
+//! The stored form of the settings record. Xebec 0.4 ignores settings that it does not know, and would serve a cluster of any Kubernetes
+//! version as the version that it supports. While that would be wrong, the field that 0.4 reads holds an explanatory message instead of the
+//! settings. That makes 0.4 fail to start, with an error that quotes the message.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use serde_json::Value;
@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::Record;
 
 const SETTINGS: &str = "settings";
-/// The field that holds the settings while [`SETTINGS`] holds the sentence.
+/// The field that holds the settings while [`SETTINGS`] holds the message that keeps Xebec 0.4 from starting.
 const MOVED: &str = "movedSettings";
 
 impl Serialize for Record {

@@ -37,7 +37,7 @@ fn start(record: &mut Record, last: &LastStart, flags: &str) {
 }
 
 #[test]
-fn only_an_operator_changes_a_setting() {
+fn master_start_changes_a_cluster_setting_only_if_the_operator_changed_its_flag() {
     use LastStart::{Joined, Restored, Unknown};
     #[rustfmt::skip]
     let cases = [
@@ -82,7 +82,7 @@ fn local_storage_stays_disabled_until_the_flag_is_removed() {
 }
 
 #[test]
-fn a_copy_has_no_addresses_until_it_is_promoted() {
+fn restored_cluster_copy_uses_none_of_the_original_addresses_until_it_is_promoted() {
     let flags = "api-vip=192.0.2.9 load-balancer-pool=192.0.2.16/28 network-backend=vxlan";
     let mut record = cluster(flags);
     for _copy_of_a_copy in [false, true] {

@@ -47,7 +47,7 @@ pub async fn settle(attachment: Arc<VolumeAttachment>, sidecars: Arc<Sidecars>) 
     }
 }
 
-/// The handle of an attachment's volume, and the volume.
+/// Returns the volume handle and the PersistentVolume that a VolumeAttachment refers to.
 async fn volume(
     attachment: &VolumeAttachment,
     sidecars: &Sidecars,

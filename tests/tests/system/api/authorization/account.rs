@@ -107,7 +107,7 @@ impl Api {
         Self(client)
     }
 
-    /// A request as the admin.
+    /// Sends a request as the admin.
     pub async fn admin(&self, method: &str, path: &str, body: Value) -> Result<Reply> {
         self.ask(&Account::default(), method, path, body).await
     }

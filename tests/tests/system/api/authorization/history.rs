@@ -73,7 +73,8 @@ async fn change(api: &Api, namespace: &str) -> Result<String> {
         .to_owned())
 }
 
-/// This test runs in a cluster of its own, because no namespace can be deleted while the other routes' example objects exist.
+/// Checks that history and undo each need all of their permissions. The test runs in a cluster of its own, because no namespace can be
+/// deleted while the other routes' example objects exist.
 #[tokio::test]
 async fn history_and_undo_need_all_their_permissions() -> Result<()> {
     let cluster = Cluster::control_plane()?;

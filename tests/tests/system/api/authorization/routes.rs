@@ -128,7 +128,7 @@ impl Resource {
     }
 }
 
-/// Everything that discovery lists, in every version.
+/// Returns every resource that discovery lists, in every version.
 pub async fn discover(api: &Api) -> Result<Vec<Resource>> {
     let mut versions = vec!["/api/v1".to_owned()];
     let groups = api.admin("GET", "/apis", Value::Null).await?.ok()?;
@@ -194,7 +194,7 @@ impl Fixture {
         Ok(Self(names))
     }
 
-    /// The name of the kind's objects.
+    /// Returns the name of the fixture's objects of this resource.
     pub fn name(&self, resource: &Resource) -> &str {
         let key = (resource.api_version.clone(), resource.plural.clone());
         self.0.get(&key).map_or(HELD, String::as_str)

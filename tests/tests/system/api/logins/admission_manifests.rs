@@ -1,4 +1,5 @@
-//! A policy from a manifest file: what it guards, how it is reloaded, and that it keeps the cluster at its version.
+//! Tests of an admission policy from a manifest file: what it guards, how it is reloaded, and that it blocks a downgrade of the cluster's
+//! Kubernetes version.
 
 use anyhow::Result;
 use serde_json::json;

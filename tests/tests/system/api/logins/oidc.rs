@@ -7,7 +7,7 @@ use tests::{Cluster, IdentityProvider, contains, eventually};
 use super::{WAIT_TIMEOUT, equal, rejected, shows, start, token_review, whoami, with_token};
 
 #[test]
-fn kubectl_logs_in_with_the_tokens_of_an_issuer() -> Result<()> {
+fn kubectl_logs_in_with_the_tokens_of_an_oidc_issuer() -> Result<()> {
     let issuer = IdentityProvider::start()?;
     issuer.set_down(true);
     let cluster = Cluster::control_plane_and(&[
@@ -83,7 +83,7 @@ fn wrong_tokens(cluster: &Cluster, issuer: &IdentityProvider) -> Result<()> {
 }
 
 #[test]
-fn a_configuration_maps_claims_by_cel_and_is_reloaded() -> Result<()> {
+fn authentication_configuration_maps_claims_by_cel_and_is_reloaded() -> Result<()> {
     let issuer = IdentityProvider::start()?;
     let cluster = start(&[issuer.authentication_config(json!({
         "claimValidationRules": [{"expression": "claims.exp - claims.?iat.orValue(claims.exp) <= 86400", "message": "lives too long"}],

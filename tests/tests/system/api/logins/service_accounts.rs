@@ -1,4 +1,4 @@
-//! A cluster gets an issuer and a key that a cloud can verify, and the tokens from before stay valid.
+//! Tests that a cluster can switch to a service account issuer and key that a cloud can verify, and that earlier tokens stay valid.
 
 use anyhow::{Context, Result};
 use aws_lc_rs::signature::{RSA_PKCS1_2048_8192_SHA256, RsaPublicKeyComponents};
@@ -65,7 +65,7 @@ fn verified(cluster: &Cluster, token: &str) -> Result<Value> {
 }
 
 #[test]
-fn issuer_and_key_change_and_old_tokens_stay_valid() -> Result<()> {
+fn old_service_account_tokens_stay_valid_after_the_issuer_and_key_change() -> Result<()> {
     let mut cluster = Cluster::control_plane()?;
     cluster.kubectl()?.run("create serviceaccount app")?;
     let first = request(&cluster, json!({}))?;

@@ -34,7 +34,7 @@ const FLOW: &str = r#"{flow_schema="service-accounts",priority_level="workload-l
 const CROWD: usize = 150;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stalled_requests_hold_no_seat() -> Result<()> {
+async fn stalled_requests_hold_no_priority_and_fairness_seat() -> Result<()> {
     let server = Server::start().await?;
     let mut uploads = Vec::new();
     for _ in 0..CROWD {
@@ -83,7 +83,7 @@ async fn stalled_requests_hold_no_seat() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn other_clients_overtake_a_flood_of_cheap_or_expensive_writes() -> Result<()> {
+async fn other_clients_are_served_ahead_of_a_flood_of_cheap_or_expensive_writes() -> Result<()> {
     let server = Server::start().await?;
     let numbers = json!({
         "type": "array", "maxItems": 300, "items": {"type": "integer"},

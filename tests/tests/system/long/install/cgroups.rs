@@ -6,7 +6,7 @@ use tests::{FreshMachine, Network, RELEASES, released_at, repository};
 use crate::packages::Packages;
 
 #[test]
-fn pods_run_in_slices_from_the_next_boot_on() -> Result<()> {
+fn pods_run_in_systemd_slices_after_the_first_boot_that_follows_an_upgrade() -> Result<()> {
     let network = Network::new()?;
     let machine = FreshMachine::boot(network.host(11)?, "master-1")?;
     machine.give(&Packages::get()?.file("xebec-bundle-*")?)?;

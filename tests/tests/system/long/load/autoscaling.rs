@@ -73,7 +73,7 @@ fn busy_deployment_is_scaled_up_and_kubectl_top_shows_its_usage() -> Result<()> 
     pages(&kubectl)
 }
 
-/// Millicores from a table of `kubectl top`.
+/// Parses the millicores in a column of a line of `kubectl top`.
 fn millicores(line: &str, column: usize) -> Result<u32> {
     let cell = line.split_whitespace().nth(column).context("a cell")?;
     let number = cell.strip_suffix('m').context("millicores")?;

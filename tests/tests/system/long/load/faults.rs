@@ -20,7 +20,7 @@ fn call(testbed: &Testbed) -> Result<String> {
     output(curl.args(["-sSik", "--noproxy", "*", "--max-time", "5", &url]))
 }
 
-/// Writes through the victim, and returns when it says that the object was created.
+/// Creates an object through the master that is harmed, and returns the creation timestamp that this master gave it.
 fn write(testbed: &mut Testbed) -> Result<jiff::Timestamp> {
     let object = r#"{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"generateName": "c"}}"#;
     let create = "create --validate=false -f - -o jsonpath={.metadata.creationTimestamp}";

@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use tests::{SLOW_FSYNC, binary, built, run};
 
-/// Seconds that each delay lasts.
+/// The number of seconds for which each disk delay lasts.
 const STEP: &str = "2";
 
 #[test]

@@ -183,7 +183,8 @@ fn roll_back(at: usize, master: &mut Machine, old: &Path) -> Result<()> {
     master.cut_power()
 }
 
-/// Returns a moment before the upgrade, one in format 3, and one after the rollback.
+/// Upgrades the masters to data format 3 and rolls them back. Returns the recorded state before the upgrade, in format 3, and after the
+/// rollback.
 fn there_and_back(masters: &mut Masters, old: &Path) -> Result<[Moment; 3]> {
     masters.write()?;
     let before = masters.moments[0].clone();

@@ -133,8 +133,8 @@ fn pod_network_can_be_replaced_by_the_reference_cni_plugins() -> Result<()> {
     cluster.works(true)
 }
 
-/// Upstream has no replacement program for policies or the load balancer, so the test writes the Service's status as a cloud's controller
-/// does.
+/// Checks that NetworkPolicies and then the load balancer can be turned off. Upstream has no replacement program for either, so the test
+/// writes the Service's status as a cloud's controller does.
 #[test]
 fn network_policies_and_then_the_load_balancer_can_be_turned_off() -> Result<()> {
     let mut cluster = Cluster::start(&["--disable-network-policy"])?;
@@ -152,7 +152,7 @@ fn network_policies_and_then_the_load_balancer_can_be_turned_off() -> Result<()>
 }
 
 #[test]
-fn a_chained_plugin_and_a_server_on_port_53_work_as_on_k3s() -> Result<()> {
+fn chained_cni_plugin_and_a_server_on_port_53_work_as_on_k3s() -> Result<()> {
     let cluster = Cluster::start(&[])?;
     let (host, kubectl) = (&cluster.node.host, &cluster.kubectl);
     kubectl.run("label nodes --all xebec.io/load-balancer-all-addresses=true")?;

@@ -14,7 +14,7 @@ const GOOD: &str = r#"version = 3
 [plugins."io.containerd.cri.v1.runtime".containerd.runtimes.second]
 runtime_type = "io.containerd.runc.v2"
 "#;
-/// Valid TOML with which containerd does not start.
+/// A drop-in file that is valid TOML, but with which containerd does not start.
 const BROKEN: &str = r#"[plugins."io.containerd.grpc.v1.cri"]
 max_container_log_line_size = "long"
 "#;

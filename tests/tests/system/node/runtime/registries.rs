@@ -14,7 +14,8 @@ const PASSWORD: &str = "open-sesame";
 const HTPASSWD: &str = "me:$2b$04$XfuOF1AoQMmIOWtA/jnoAeJE0ar0onciaBHKEFvgSDPsoU4wK6Hnm";
 const EXAMPLE: &str = "docker.io/library/xebec-example:1";
 const MISSING_SECRET: &str = "FailedToRetrieveImagePullSecret";
-/// The service account that the provider `exchange` serves, and the right of nodes to ask for that provider's audience.
+/// The manifest of the service account that the credential provider `exchange` serves, and of the permission for nodes to request that
+/// provider's audience.
 const ACCOUNT: &str = "
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -33,7 +34,7 @@ metadata: {name: puller, annotations: {example.com/role: reader, example.com/oth
 ";
 
 #[test]
-fn images_come_through_a_mirror_with_a_password() -> Result<()> {
+fn images_are_pulled_through_a_registry_mirror_that_requires_a_password() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let (at, port) = (directory.path(), free_port()?);
     let flags = write_node_files(at, port)?;

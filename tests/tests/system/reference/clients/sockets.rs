@@ -67,7 +67,7 @@ pub fn flow(address: Ipv4Addr) -> Result<Request> {
     }))
 }
 
-/// Makes the pod on that node look up the Service `kubernetes`.
+/// Returns a request that makes the pod at `address` look up the Service `kubernetes` in DNS.
 pub fn lookups(address: Ipv4Addr) -> Request {
     Box::new(move || {
         let mut output = String::new();

@@ -124,7 +124,7 @@ pub fn then(success: Vec<pb::RequestOp>) -> pb::TxnRequest {
     }
 }
 
-/// Watches `key`, up to `end` if it is not empty.
+/// Returns a request to watch `key`, or the range up to `end` if that is not empty.
 pub fn watch_of(key: &'static str, end: &'static str) -> pb::WatchCreateRequest {
     pb::WatchCreateRequest {
         key: key.into(),

@@ -14,7 +14,7 @@ use super::session;
 /// The expected responses of one test.
 pub struct ExpectedResponses {
     folder: PathBuf,
-    /// Files that no case was compared with yet.
+    /// The files of expected responses that no case has been compared with yet.
     left: BTreeSet<String>,
     update: bool,
 }
@@ -74,7 +74,7 @@ impl ExpectedResponses {
 }
 
 #[test]
-fn a_different_response_is_detected() -> Result<()> {
+fn response_that_differs_from_the_expected_file_is_detected() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text);
     write("a.case.txt", "put: one\n")?;

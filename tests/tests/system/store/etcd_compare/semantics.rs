@@ -1,11 +1,11 @@
-//! The cases that `docs/datastore/etcd-semantics.md` names for each rule exist.
+//! Checks that the comparison cases which `docs/datastore/etcd-semantics.md` names for each rule exist.
 
 use tests::repository;
 
 use super::cases;
 
 #[test]
-fn every_rule_names_cases_that_exist() {
+fn every_rule_in_the_etcd_semantics_page_names_only_existing_comparison_cases() {
     let path = repository().join("docs/datastore/etcd-semantics.md");
     let text = std::fs::read_to_string(path).expect("the page is there");
     let known: Vec<&str> = cases::all()

@@ -29,7 +29,7 @@ const MAX_MESSAGE: usize = 64 * 1024 * 1024;
 /// The timeout after which a missing response counts as a difference. etcd itself gives up after seven seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A row of a file's list of cases.
+/// A comparison case: a named function that sends requests to a store and records the responses.
 pub struct Case {
     pub name: &'static str,
     pub run: for<'a> fn(&'a mut Session) -> BoxFuture<'a, Result<()>>,

@@ -24,7 +24,7 @@ const FATAL: &[&str] = &[
 /// The maximum number of runs of a case that an election interrupts.
 const TRIES: usize = 3;
 
-/// A case that may end, start and remove members.
+/// A comparison case that may stop, start and remove members.
 pub struct MembersCase {
     pub name: &'static str,
     pub run: for<'a> fn(
@@ -196,8 +196,8 @@ fn compare_changes(ours: &[Vec<String>], theirs: &[Vec<String>]) -> Result<Vec<S
     Ok(findings)
 }
 
-/// On a busy machine etcd now and then drops a change, or elects in the middle of one. So etcd gets several runs, and the
-/// store only one: its responses must agree with one whole run of etcd.
+/// Checks that membership changes get the same responses as in etcd. On a busy machine etcd sometimes drops a change, or holds an election
+/// in the middle of one. So etcd gets several runs, and the store only one: its responses must agree with one whole run of etcd.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn membership_changes_respond_as_in_etcd() -> Result<()> {
     let ours = tokio::spawn(changes(Program::Xebec));

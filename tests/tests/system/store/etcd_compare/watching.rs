@@ -85,7 +85,7 @@ impl WatchStream {
         Ok(next.context("the watch stream ended")??)
     }
 
-    /// Waits until the stream ends; the error it ends with.
+    /// Waits until the stream ends, and returns the status that it ends with.
     pub async fn end(&mut self) -> Result<Status> {
         let end = async {
             loop {

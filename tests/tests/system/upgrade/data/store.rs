@@ -38,7 +38,8 @@ fn store_data_of_0_3_and_0_4_opens_completely_with_its_users() -> Result<()> {
     Ok(())
 }
 
-/// Each version in turn reads the large values that the earlier versions wrote, and adds one.
+/// Checks that blob files survive a rollback and the next upgrade. Each version in turn reads the large values that the earlier versions
+/// wrote, and adds one.
 #[test]
 fn blob_files_survive_a_rollback_and_the_next_upgrade() -> Result<()> {
     let directory = tempfile::tempdir()?;

@@ -142,7 +142,7 @@ impl Driver {
         std::fs::read_to_string(self.data.path().join("journal")).unwrap_or_default()
     }
 
-    /// Where volumes of the driver are mounted on this machine, and their devices.
+    /// Returns the lines of this machine's mount table that mount a device of the driver's volumes.
     pub fn mounts(&self) -> Result<Vec<String>> {
         let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
         let devices = self.devices()?;

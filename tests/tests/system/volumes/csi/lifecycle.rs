@@ -1,4 +1,4 @@
-//! One node, and everything that can be done with volumes.
+//! Tests every operation on CSI volumes, on a single node.
 
 use anyhow::{Result, ensure};
 use tests::{Cluster, Kubectl, contains, eventually};

@@ -9,7 +9,7 @@ use crate::interfaces::{Operation, ResourceMapping};
 use crate::plugins::versioned_attributes::Converted;
 
 #[test]
-fn the_request_has_upstreams_fields() {
+fn admission_review_request_has_the_same_fields_as_upstream() {
     let kind = |version: &'static str| GroupVersionKind {
         group: "autoscaling".into(),
         version: version.into(),
@@ -60,7 +60,7 @@ fn the_request_has_upstreams_fields() {
     assert_eq!(found, expect);
 }
 
-/// Reads the response to the request `u`.
+/// Parses `response` as a webhook's response to the request with the uid `u`, and asserts that the result is `expect`.
 fn check(version: ReviewVersion, mutating: bool, response: Value, expect: Result<bool, &str>) {
     let body = json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": response});
     let found = verdict(version, "u", mutating, body.to_string().as_bytes());

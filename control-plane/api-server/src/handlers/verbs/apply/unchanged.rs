@@ -21,7 +21,7 @@ const APPLIES_LIMIT: usize = 14_000;
 pub(super) struct RequestHash([u8; 32]);
 
 impl RequestHash {
-    /// `None` where a conversion webhook takes part in the merge, since its results may change.
+    /// Hashes an apply request. Returns `None` if a conversion webhook takes part in the merge, since its results may change.
     pub fn new(cx: &Context, resource: &Resource, body: &[u8]) -> Option<Self> {
         let versions = resource.versions.as_ref();
         if versions.is_some_and(|versions| versions.converter.is_some()) {
@@ -113,7 +113,7 @@ mod tests {
         compare_random_writes("/api/v1/namespaces/default/configmaps/m", &data.map(map)).await;
     }
 
-    /// A Deployment has defaults, keyed lists, and quantities that the server normalizes.
+    /// Tests the cache of no-op applies on a Deployment, which has defaults, keyed lists, and quantities that the server normalizes.
     #[tokio::test]
     async fn cached_no_op_applies_of_a_deployment_give_the_same_result_as_merging() {
         let deployment = |container| {

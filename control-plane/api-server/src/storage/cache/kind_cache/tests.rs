@@ -144,8 +144,8 @@ fn a_reader_gets_the_changed_objects_or_else_a_full_list() {
     assert_eq!(since(Some(3)), all);
 }
 
-/// Writes each state of one Secret in turn, with `null` for its deletion. Returns what a watcher gets for each: the event's type, `-` if it
-/// is not woken, or `nothing` if it is woken in vain.
+/// Writes each state of one Secret in turn, with `null` for its deletion. Returns what a watcher gets for each: the event's type, `-` if
+/// the watcher is not woken, or `nothing` if it is woken but gets no event.
 fn woken(scope: Scope, states: &[Value]) -> String {
     let cache = KindCache::new(SECRETS_PREFIX.into(), Layout::Whole, Arc::default(), 0);
     let mut watch = cache.watch_from_now(Arc::new(scope), false);
@@ -202,7 +202,7 @@ fn selectors_are_applied_before_a_watcher_is_woken_unless_the_change_is_large() 
 }
 
 #[test]
-fn a_watcher_of_metadata_is_woken_only_for_its_members() {
+fn metadata_watcher_is_woken_only_when_a_watched_field_changes() {
     let states = [
         json!({"metadata": {"uid": "1"}}),
         json!({"metadata": {"uid": "1", "labels": {"uid": "2"}}, "finalizers": ["a"]}),

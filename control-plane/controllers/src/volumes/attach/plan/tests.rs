@@ -251,14 +251,14 @@ fn the_wait_for_an_unmount_begins_again_after_a_pod_has_needed_the_volume() {
 }
 
 #[test]
-fn no_volume_is_attached_to_a_node_that_does_not_ask_the_controller() {
+fn no_volume_is_attached_to_a_node_without_the_controller_managed_annotation() {
     let mut unmanaged = node("True", false, false);
     unmanaged["metadata"]["annotations"] = json!({});
     check(view(unmanaged, true, None), "");
 }
 
 #[test]
-fn without_the_timeout_a_lost_node_keeps_its_mounted_volume() {
+fn without_force_detach_on_timeout_a_lost_node_keeps_its_mounted_volume() {
     let mut memory = ReconcilerState::default();
     let mut view = view(node("Unknown", true, true), false, Some(attached()));
     view.force_detach_on_timeout = false;

@@ -1,4 +1,4 @@
-//! Real members of the store on loopback, each with its part of the backup, and a clock that the test sets.
+//! A test cluster of real store members on loopback, each running the continuous backup, with a clock that the test sets.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::backups::continuous::{Archive, Backup, Error, Moment, Options, Target
 pub const OBJECTS: &str = "/registry/objects/";
 pub const HOUR: i64 = 3600;
 
-/// A moment, and the objects that a member returned then.
+/// A point in time, and the objects that a member returned at that time.
 pub type State = (Timestamp, Vec<KeyValue>);
 
 pub struct Cluster {
@@ -121,7 +121,7 @@ impl Cluster {
             .await;
     }
 
-    /// Runs a transaction in a second of its own.
+    /// Advances the test clock by a second, so that the write has its own timestamp, and runs a transaction.
     pub async fn write(&self, success: Vec<RequestOp>) -> State {
         self.set_clock_forward(1);
         let request = TxnRequest {

@@ -33,7 +33,7 @@ const fn kind(name: &'static str, megabytes: u64, ask: fn(&Client) -> Request<'_
     }
 }
 
-/// The peak memory limits in megabytes: for one request, and for many responses that wait for their reader.
+/// The peak memory limit for one request, in megabytes.
 const ONE: u64 = 64;
 const MANY: u64 = 192;
 
@@ -103,7 +103,7 @@ const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const REVIEWS: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-/// The collections with objects of one megabyte, and with small objects.
+/// The API path of the collection whose objects have one megabyte each.
 const LARGE: &str = "/api/v1/namespaces/large/configmaps";
 const SMALL: &str = "/api/v1/namespaces/small/configmaps";
 /// How long responses are left unread.

@@ -23,7 +23,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 const WATCHED: Duration = Duration::from_secs(3);
 /// The amount of memory that a server is assumed to have, in kilobytes.
 const MEMORY_KILOBYTES: u64 = 1 << 20;
-/// How long the server may keep memory after it was needed, and how much it may keep permanently.
+/// How long the server may keep memory after it is no longer needed.
 const MEMORY_RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
 const KEPT_KILOBYTES: u64 = 64 << 10;
 

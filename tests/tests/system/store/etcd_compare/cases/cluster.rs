@@ -1,4 +1,4 @@
-//! The Cluster service on one member.
+//! Comparison cases for the Cluster service on one member.
 
 use anyhow::Result;
 use xebec_proto::etcdserverpb as pb;

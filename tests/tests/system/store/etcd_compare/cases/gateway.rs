@@ -60,7 +60,7 @@ async fn wrong_methods(s: &mut Session) -> Result<()> {
     exchange(s, "PUT", "/v3/kv/put", "{}").await.map(drop)
 }
 
-/// Series whose meaning is the same must be there under etcd's name.
+/// Checks that each metric series with the same meaning as in etcd is served under etcd's name.
 async fn metrics(s: &mut Session) -> Result<()> {
     const NAMES: &[&str] = &[
         "etcd_server_has_leader 1",

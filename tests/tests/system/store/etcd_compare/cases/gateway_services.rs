@@ -90,7 +90,7 @@ async fn election(s: &mut Session) -> Result<()> {
         .map(drop)
 }
 
-/// An observer is notified of the leader and its proclamations.
+/// Checks that an observer of an election is notified of the leader and its proclamations.
 async fn observe(s: &mut Session) -> Result<()> {
     post(s, "/v3/lease/grant", json!({"TTL": "500", "ID": "78501"})).await?;
     let leader = campaign(s, "Z29i", "78501", "YQ==").await?;
@@ -103,7 +103,7 @@ async fn observe(s: &mut Session) -> Result<()> {
         .map(drop)
 }
 
-/// A request for a held lock is answered once the lock is released.
+/// Checks that a request for a held lock is answered once the lock is released.
 async fn lock_waits(s: &mut Session) -> Result<()> {
     let queue = json!({"key": "Z3dhaXQv", "range_end": "Z3dhaXQw", "count_only": true});
     for id in ["78601", "78602"] {

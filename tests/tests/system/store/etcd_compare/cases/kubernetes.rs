@@ -81,7 +81,7 @@ async fn lists(s: &mut Session) -> Result<()> {
     s.range(get("/registry/health")).await.map(drop)
 }
 
-/// Several API servers agree on which of them compacts, by comparing the version of a key.
+/// Makes the calls with which several API servers agree on which of them compacts, by comparing the version of a key.
 async fn the_compactor(s: &mut Session) -> Result<()> {
     let key = "compact_rev_key";
     let known = |version| {

@@ -1,4 +1,4 @@
-//! Leases.
+//! Comparison cases for leases.
 
 use anyhow::{Context, Result};
 use futures::StreamExt;

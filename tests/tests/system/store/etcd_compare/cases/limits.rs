@@ -1,4 +1,4 @@
-//! Requests that are too large, and metadata that asks for a leader.
+//! Comparison cases for requests that are too large, and for request metadata that requires a leader.
 
 use anyhow::Result;
 use tonic::Request;

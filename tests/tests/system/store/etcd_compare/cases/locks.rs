@@ -1,4 +1,4 @@
-//! The lock and election services.
+//! Comparison cases for the lock and election services.
 
 use anyhow::{Context, Result};
 use futures::StreamExt;

@@ -1,4 +1,4 @@
-//! The Maintenance and health services.
+//! Comparison cases for the Maintenance and health services.
 
 use anyhow::{Context, Result};
 use futures::StreamExt;

@@ -1,4 +1,4 @@
-//! Range with each of its options.
+//! Comparison cases for the `Range` call with each of its options.
 
 use anyhow::Result;
 use xebec_proto::etcdserverpb as pb;

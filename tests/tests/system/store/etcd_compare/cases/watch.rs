@@ -1,4 +1,4 @@
-//! Watches: where they start, what they deliver, how they end.
+//! Comparison cases for watches: where they start, what they deliver, and how they end.
 
 use anyhow::{Result, ensure};
 use xebec_proto::etcdserverpb as pb;

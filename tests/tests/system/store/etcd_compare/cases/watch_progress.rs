@@ -83,7 +83,7 @@ async fn without_watchers(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// Only a watcher that asked for them gets progress notifications while nothing happens.
+/// Checks that only a watcher that requested progress notifications gets them while nothing happens.
 async fn told_when_idle(s: &mut Session) -> Result<()> {
     let request = pb::WatchCreateRequest {
         progress_notify: true,

@@ -1,4 +1,4 @@
-//! Put and DeleteRange.
+//! Comparison cases for the `Put` and `DeleteRange` calls.
 
 use anyhow::Result;
 use xebec_proto::etcdserverpb as pb;
