@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn leases_end_in_order_and_only_once() {
+    fn leases_expire_in_deadline_order_and_only_once() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut deadlines = Deadlines::default();

@@ -47,7 +47,7 @@ async fn every_member_serves_writes_reads_and_watches() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leases_are_kept_through_any_member() {
+async fn leases_can_be_granted_and_renewed_through_any_member() {
     let cluster = Cluster::found(3).await;
     let leader = cluster.leader(None).await;
     for at in 0..3 {
@@ -114,7 +114,7 @@ async fn killed_leader_is_replaced_and_catches_up_after_its_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_cut_off_loses_and_repeats_nothing() {
+async fn write_sent_to_a_partitioned_leader_is_neither_lost_after_success_nor_applied_twice() {
     let cluster = Cluster::found(3).await;
     let old = cluster.leader(None).await;
     cluster.switch.cut(&cluster.url(old));

@@ -78,7 +78,7 @@ const VALUE_BYTES: usize = 64 * 1024;
 /// Checks that a snapshot transfer resumes after the link breaks in the middle. Data that has arrived is not sent again, and a watch on the
 /// member that installs the snapshot gets every event once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broken_transfer_of_the_state_goes_on_where_it_broke() {
+async fn interrupted_snapshot_transfer_resumes_where_it_broke_off() {
     let shorten = |config: &mut Config| config.log_segment_bytes = 128 * 1024;
     let cluster = Cluster::found_with(3, shorten).await;
     let leader = cluster.leader(None).await;

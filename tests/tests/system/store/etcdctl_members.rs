@@ -11,7 +11,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Until it is promoted, a learner serves what etcd's learner serves, and rejects the rest with etcd's messages.
 #[test]
-fn a_learner_learns_until_it_is_promoted() -> Result<()> {
+fn learner_serves_only_what_an_etcd_learner_serves_until_it_is_promoted() -> Result<()> {
     const REJECTION: &str = "rpc not supported for learner";
     let mut cluster = StoreCluster::found(&[])?;
     cluster.etcdctl(&[0], "put a 1")?;
