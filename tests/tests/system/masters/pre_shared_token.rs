@@ -71,7 +71,7 @@ fn restore(snapshot: &Path, into: &Path, token: &str) -> Result<Output> {
 
 fn a_check_creates_no_token(
     network: &Network,
-    first: &Machine,
+    first: &mut Machine,
     join: &str,
     server: &str,
 ) -> Result<()> {
@@ -125,7 +125,7 @@ fn machines_with_a_pre_shared_token_can_start_before_the_first_master() -> Resul
         "server-11",
     )?;
     decrypts_snapshots(&first)?;
-    a_check_creates_no_token(&network, &first, &join, &server)?;
+    a_check_creates_no_token(&network, &mut first, &join, &server)?;
 
     let wrong = "not the cluster's pre-shared token";
     is_rejected(start(&network, 14, "server", &[&join], AGENT_TOKEN)?, wrong)?;
